@@ -50,8 +50,19 @@ _SYMBOLS: Final = {
     "MX$": "MXN",
     "NT$": "TWD",
 }
-SHARED_SYMBOLS: Final = frozenset({"$", "C$", "¥", "￥", "元", "KR", "FR", "RS", "R"})
-"""Symbols that several currencies use, and that therefore do not identify a currency."""
+YEN_SIGNS: Final = frozenset({"¥", "￥", "\\"})
+"""Shift JIS has the yen sign, and Korean code pages the won sign, in place of the backslash."""
+SHARED_SYMBOLS: Final = {
+    "$": "..D|MXN|ARS|CLP|COP|CUP|DOP|UYU|BRL|CVE|MOP|NIO|TOP|WST|USD.+",
+    "C$": "CAD|NIO",
+    **dict.fromkeys(YEN_SIGNS, "JPY|CN[YH]|KRW"),
+    "元": "CN[YH]|TWD|HKD|MOP",
+    "KR": "SEK|NOK|DKK|ISK",
+    "FR": "..F",
+    "RS": "..R",
+    "R": "ZAR",
+}
+"""The symbols that do not identify a currency, each with a pattern of the codes that use it."""
 
 _MAX_CHARACTERS: Final = 100
 _MAX_DIGITS: Final = 40
@@ -150,6 +161,8 @@ def magnitude(cell: str, written: WrittenAmount, column_mark: DecimalMark | None
         QuestionError: the cell is ambiguous and `column_mark` is None.
     """
     mark = written.mark or column_mark
+    if mark is None and written.symbol in YEN_SIGNS and "," in written.digits:
+        mark = "point"  # Yen, yuan and won never have three decimals.
     if mark is None and _AMBIGUOUS.fullmatch(written.digits):
         small, large = written.digits.replace(",", "."), re.sub("[.,]", "", written.digits)
         point, comma = (small, large) if "." in written.digits else (large, small)

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import re
 import shlex
-from itertools import combinations
+from itertools import combinations, product
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.bookkeeping.imports import arithmetic
 from bitnexus.cluster.bookkeeping.imports.amounts import currency_code, split_amount
+from bitnexus.cluster.bookkeeping.imports.currencies import CurrencyColumns
 from bitnexus.cluster.bookkeeping.imports.dates import split_date
 from bitnexus.cluster.bookkeeping.imports.errors import QuestionError, TableError
 from bitnexus.cluster.bookkeeping.imports.header import (
@@ -50,6 +51,7 @@ _FOREIGN_AMOUNT: Final = re.compile(r"(foreign|original|local|fremd|ursprung).*(
 _STATUS_NAME: Final = re.compile(r"status|статус|状态|狀態")
 _MAX_STATUSES: Final = 8
 _COMPARED_ROWS: Final = 200
+_MIN_CONSTANT_ROWS: Final = 3
 _SIGN_WORDS: Final = DEBIT_WORDS | CREDIT_WORDS
 
 
@@ -103,6 +105,7 @@ class Columns:
             )
         self._find_date()
         self._find_sign()
+        self.currencies = CurrencyColumns(self.names, self.roles, self.unassigned(), self._sample)
         self._find_currency()
         self.status_at = self._find_status()
         """The column of statuses. Only `import` gives it the role if its name is unknown."""
@@ -126,6 +129,15 @@ class Columns:
         """Return the columns that have no role and are not listed in `--ignore-columns`."""
         assigned = {at for role, at in self.roles.items() if role != "id_from"} | self._ignored
         return [at for at in range(len(self.names)) if at not in assigned]
+
+    def varying(self) -> list[int]:
+        """Return all columns but those that repeat one value in three or more first rows."""
+        return [
+            at
+            for at in range(len(self.names))
+            if len(self._cells(at)) < max(len(self._sample), _MIN_CONSTANT_ROWS)
+            or len(set(self._cells(at))) > 1
+        ]
 
     def date_candidates(self) -> list[int]:
         """Return the unassigned columns that contain dates."""
@@ -200,8 +212,11 @@ class Columns:
         )
         candidates = [*named, *numeric]
         self._ask("amount", candidates, " For two columns, pass `--debit COLUMN --credit COLUMN`.")
-        for debit, credit in combinations([at for at in candidates if at in numbers], 2):
-            if arithmetic.are_exclusive(numbers[debit], numbers[credit]):
+        # A last row with totals fills both columns.
+        for end, (debit, credit) in product(
+            (None, -1), combinations([at for at in candidates if at in numbers], 2)
+        ):
+            if arithmetic.are_exclusive(numbers[debit][:end], numbers[credit][:end]):
                 self._assumed = {"debit": self.names[debit], "credit": self.names[credit]}
                 return
 
@@ -262,9 +277,12 @@ class Columns:
         else:
             complete = [at for at in coded if 2 * len(self._cells(at)) > len(self._sample)]
             is_single = len(coded) == 1 and len(set(self._cells(coded[0]))) == 1
+            complete = [at for at in complete if not self.currencies.is_converted(at)]
             if self._options.moves_money and is_single and complete and not (named or foreign):
                 self._assign("currency", complete)
-            self._ask("currency", [*named, *(coded if named else complete)])
+            explained = {*self.currencies.own, *self.currencies.original}
+            candidates = [*named, *(coded if named else complete)]
+            self._ask("currency", [at for at in candidates if at not in explained])
             self._assign("currency", self._named("currency"))  # Later rows may have values.
 
     def _find_status(self) -> int | None:

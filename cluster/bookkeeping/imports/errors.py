@@ -1,4 +1,6 @@
-"""The errors that reading a table can raise."""
+"""The errors that reading a table can raise, and the doubts that it can report."""
+
+from typing import NamedTuple
 
 
 class TableError(Exception):
@@ -16,3 +18,13 @@ class QuestionError(TableError):
         super().__init__(detail)
         self.assumed = assumed
         """One possible answer, as options. It is used only to find the remaining questions."""
+
+
+class Doubt(NamedTuple):
+    """A valid row that may be misread."""
+
+    row: int
+    text: str
+    """The cause, and the options that decide the row."""
+    is_question: bool
+    """Whether the doubt stops an import. Otherwise it is a warning."""

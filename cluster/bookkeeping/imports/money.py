@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from bitnexus.cluster.bookkeeping.imports.amounts import (
     SHARED_SYMBOLS,
+    YEN_SIGNS,
     magnitude,
     read_currency,
     split_amount,
@@ -92,7 +93,8 @@ class MoneyColumns:
     def check_conventions(self) -> None:
         """Raise TableError if the surveyed rows leave the signs or the currency ambiguous."""
         plain, debits = self._signs["amount"], self._signs["debit"]
-        if len(self.shared_symbols) > 1 and "currency" not in self._columns.roles:
+        is_mixed = len(self.shared_symbols) > 1 and not self.shared_symbols <= YEN_SIGNS
+        if is_mixed and "currency" not in self._columns.roles:
             symbols = " and ".join(sorted(self.shared_symbols))
             raise TableError(f"the amounts mix the symbols {symbols}. Add a currency column.")
         if self._options.unsigned is not None:

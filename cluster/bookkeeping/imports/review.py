@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.bookkeeping.imports import arithmetic
 from bitnexus.cluster.bookkeeping.imports.amounts import currency_code, split_amount
-from bitnexus.cluster.bookkeeping.imports.balances import BalanceCheck, rounded
+from bitnexus.cluster.bookkeeping.imports.balances import BalanceCheck, exact_sum, rounded
+from bitnexus.cluster.bookkeeping.imports.columns import AMOUNT_ROLES
 from bitnexus.cluster.bookkeeping.imports.dates import DateColumn, split_date
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, QuestionError
 from bitnexus.cluster.bookkeeping.imports.header import is_money, is_serial_number, split_unit
@@ -47,6 +48,8 @@ if TYPE_CHECKING:
     from bitnexus.cluster.bookkeeping.imports.rows import Row
     from bitnexus.node.protocol.amounts import Amount
 
+MIN_SUMMED_ROWS: Final = 3
+"""The fewest rows that a total can sum. With fewer, a match is often chance, as in 10, 20, 30."""
 _HEAD_ROWS: Final = 1_000
 _FEW_VALUES: Final = 20
 _SHOWN: Final = 8
@@ -76,6 +79,8 @@ class Evidence:
 
     def __init__(self, width: int) -> None:
         self.rows: list[Row] = []
+        self.summaries: set[int] = set()
+        """The numbers of the rows that the second pass refuses as totals or balances."""
         self._values: dict[int, set[str]] = {at: set() for at in range(width)}
         self._has_hidden = False
 
@@ -111,6 +116,8 @@ class Review:
         """The rows whose amounts can be read."""
         self._amounts: list[Amount] = []
         self._fees: list[Decimal] = []
+        self._payments: list[int] = []
+        """The indexes of the rows that do not look like totals or balances."""
         invalid = None
         for row, cells in evidence.rows:
             try:
@@ -120,10 +127,14 @@ class Review:
                 continue
             except QuestionError as error:
                 raise QuestionError(f"row {row}: {error}", **error.assumed) from error
+            if row not in evidence.summaries:
+                self._payments.append(len(self._rows))
             self._rows.append(cells)
             self._amounts.append(amount)
             self._fees.append(fee)
         self._values = [amount.value for amount in self._amounts]
+        if self._ends_with_total():
+            self._payments.pop()
         self._net = list(map(EXACT.subtract, self._values, self._fees))
         self._numbers = {
             at: [arithmetic.number(cells[at], money.mark) for cells in self._rows]
@@ -143,11 +154,28 @@ class Review:
         if invalid and self.questions:  # An invalid row breaks the balance, and causes questions.
             self.questions.insert(0, invalid)
 
+    def _ends_with_total(self) -> bool:
+        """Return whether the last row is the sum of the others, which the second pass refuses."""
+        values = [self._values[row] for row in self._payments]
+        if len(values) <= MIN_SUMMED_ROWS or self._options.keep_rows not in {None, HIDDEN}:
+            return False
+        return values[-1] == exact_sum(values[:-1])
+
+    def _currencies(self) -> set[str | None]:
+        """Return the currencies of the rows. One running balance cannot have several."""
+        stated = self._columns.currencies
+        stated.dismiss_varying([self._rows[row] for row in self._checked if self._values[row]])
+        found: set[str | None] = set()
+        for cells, amount in zip(self._rows, self._amounts, strict=True):
+            if len(codes := stated.codes(cells)) <= 1:  # `--where` cannot divide a row.
+                found |= {*codes} or {amount.currency}
+        return found
+
     def _review(self) -> None:
         self._find_balance()
         if question := RowFilter(self._columns, self._options).question(
             self._all_rows,
-            {one.currency for one in self._amounts},
+            self._currencies(),
             outgoing=[cells for at, cells in enumerate(self._rows) if self._values[at] < 0],
             is_confirmed=bool(self._checked),
         ):
@@ -420,7 +448,8 @@ class Review:
     def _partial_marks(self, at: int) -> list[str]:
         """Return the values with which an otherwise empty column marks some unsigned amounts."""
         is_debit = self._options.unsigned == "debit"
-        unsigned = [row for row, one in enumerate(self._values) if one and (one < 0) == is_debit]
+        values = ((row, self._values[row]) for row in self._payments)
+        unsigned = [row for row, one in values if one and (one < 0) == is_debit]
         cells = {row: self._rows[row][at].strip() for row in unsigned}
         # A dash is a mark only if the column has no other value. Otherwise it is an empty cell.
         blanks = _BLANKS if set(cells.values()) - _BLANKS else {""}
@@ -444,9 +473,11 @@ class Review:
         """Return the text columns that have few different values, the fewest first."""
         columns = self._columns
         texts = [at for at in columns.unassigned() if not self._is_mostly(at, split_date)]
-        texts = [at for at in texts if len(self._cells(at)) == len(self._rows)]
-        sizes = {at: len(self._distinct(at)) for at in texts if at not in self._numbers}
-        most = min(_SHOWN, max(2, len(self._rows) - 1))  # Ids and descriptions do not repeat.
+        rows = [self._rows[row] for row in self._payments]
+        texts = [at for at in texts if all(cells[at].strip(" -") for cells in rows)]
+        texts = [at for at in texts if at not in self._numbers]
+        sizes = {at: len({cells[at].strip() for cells in rows}) for at in texts}
+        most = min(_SHOWN, max(2, len(rows) - 1))  # Ids and descriptions do not repeat.
         return sorted((at for at in sizes if 1 < sizes[at] <= most), key=sizes.__getitem__)
 
     def _contradicts_signs(self, at: int) -> bool:
@@ -570,6 +601,7 @@ class Review:
                 and ((side == at and amount.currency) or self._columns.usual[at] != "fee")
                 and (
                     amount.currency
+                    or side in self._columns.currencies.original
                     or len(self._cells(side)) < len(self._rows)
                     or len(self._distinct(side)) > 1
                 )
@@ -625,18 +657,22 @@ class Review:
             return
         given = columns.constants["currency"]
         code = currency_code(given) or given.upper()
-        for role in columns.roles.keys() & {"amount", "debit", "credit"}:
-            if (unit := split_unit(columns.name(role))[1]) == code:
-                return
-            if unit is not None:
-                self._ask(f"Column {columns.name(role)!r} is in {unit}. Pass `--currency ={unit}`.")
-                return
+        names = [columns.name(role) for role in AMOUNT_ROLES if role in columns.roles]
+        units = {unit: name for name in names if (unit := split_unit(name)[1])}
+        if units:
+            if code not in units:
+                unit, name = next(iter(units.items()))
+                self._ask(f"Column {name!r} is in {unit}. Pass `--currency ={unit}`.")
+            return
         found = {
             at: {currency_code(cell) or cell.upper() for cell in self._distinct(at)}
             for at in columns.unassigned()
             if columns.usual[at] == "currency"
             or (self._is_mostly(at, currency_code) and len(self._cells(at)) == len(self._rows))
         }
+        for at in {*columns.currencies.own, *columns.currencies.original}:
+            if found.get(at) != {code}:  # The second pass compares each amount with its own column.
+                found.pop(at, None)
         for at, codes in found.items() if {code} not in found.values() else ():
             # One running balance cannot have several currencies.
             if codes - {code} and not (self._checked and len(codes) > 1):

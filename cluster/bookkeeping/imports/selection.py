@@ -42,13 +42,20 @@ class RowFilter:
             if not sign:
                 raise TableError(f"--where {condition}: expected COLUMN=VALUE")
             is_role = name == "currency" and name not in map(typed_name, columns.names)
-            at = columns.roles.get(name) if is_role else columns.find("where", name)
+            if name == "currency" and columns.currencies.is_split:
+                at = None  # No single column has the currencies of all rows.
+            else:
+                at = columns.roles.get(name) if is_role else columns.find("where", name)
             self._wanted.setdefault(at, set()).add(_comparable(value))
 
     def rejected_values(self, cells: list[str]) -> list[str]:
         """Return the values of a row that fail their conditions."""
-        values = ((self._value(at, cells), wanted) for at, wanted in self._wanted.items())
-        return [value for value, wanted in values if _comparable(value) not in wanted]
+        rejected = []
+        for at, wanted in self._wanted.items():
+            values = self._values(at, cells)
+            if wanted.isdisjoint(map(_comparable, values)):
+                rejected.append(values[0])
+        return rejected
 
     def question(
         self,
@@ -65,7 +72,15 @@ class RowFilter:
         """
         columns, options = self._columns, self._options
         if columns.is_statement and options.moves_money and len(currencies - {None}) > 1:
-            return self._choice("currencies", columns.roles.get("currency"), rows, "")
+            at = None if columns.currencies.is_split else columns.roles.get("currency")
+            advice = "".join(
+                f" If column {columns.names[one]!r} has the original currencies of converted "
+                "amounts, add it to `--ignore-columns`."
+                for one, role in columns.currencies.own.items()
+                if role != "fee" and one in columns.unassigned()
+                if len({self._value(one, cells) for _, cells in rows} - {""}) > 1
+            )
+            return self._choice("currencies", at, rows, advice)
         if is_confirmed:
             return None
         if columns.is_statement and (at := self._account_column(rows, outgoing)) is not None:
@@ -110,7 +125,9 @@ class RowFilter:
         return sources[0] if is_mixed and sources[0] in self._columns.unassigned() else None
 
     def _choice(self, noun: str, at: int | None, rows: Iterable[Row], advice: str) -> QuestionError:
-        values = dict.fromkeys(filter(None, (self._value(at, cells) for _, cells in rows)))
+        values = dict.fromkeys(
+            filter(None, (v for _, cells in rows for v in self._values(at, cells)))
+        )
         conditions = [f"{self._name(at)}={value}" for value in values]
         choices = (f"`--where {shlex.quote(one[:200])}`" for one in conditions[:_SHOWN_VALUES])
         return QuestionError(
@@ -124,6 +141,11 @@ class RowFilter:
             return "currency"
         name = self._columns.names[at]
         return name if name.isprintable() and set(name).isdisjoint("=,") else str(at + 1)
+
+    def _values(self, at: int | None, cells: list[str]) -> list[str]:
+        """Return the value of a row, or both currencies of a row that has two amounts."""
+        codes = self._columns.currencies.codes(cells) if at is None else []
+        return codes or [self._value(at, cells)]
 
     def _value(self, at: int | None, cells: list[str]) -> str:
         if at is not None:

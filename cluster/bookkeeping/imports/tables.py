@@ -16,9 +16,11 @@ from uuid import UUID
 
 import msgspec
 
+from bitnexus.cluster.bookkeeping.imports.balance_labels import is_balance_label, mentions_balance
 from bitnexus.cluster.bookkeeping.imports.balances import BalanceCheck, Period
 from bitnexus.cluster.bookkeeping.imports.columns import Columns
 from bitnexus.cluster.bookkeeping.imports.dates import DateColumn, split_date
+from bitnexus.cluster.bookkeeping.imports.doubts import RowDoubts
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, QuestionError, TableError
 from bitnexus.cluster.bookkeeping.imports.header import (
@@ -37,7 +39,7 @@ from bitnexus.cluster.bookkeeping.imports.names import (
     summary_labels,
 )
 from bitnexus.cluster.bookkeeping.imports.options import NO_COLUMN, FileOptions
-from bitnexus.cluster.bookkeeping.imports.review import Evidence, Review
+from bitnexus.cluster.bookkeeping.imports.review import MIN_SUMMED_ROWS, Evidence, Review
 from bitnexus.cluster.bookkeeping.imports.rows import DELIMITERS, ErrorCell, HiddenRow
 from bitnexus.cluster.bookkeeping.imports.selection import (
     HIDDEN,
@@ -69,9 +71,9 @@ _SHOWN_CHARACTERS: Final = 60
 _ROW_RANGE: Final = re.compile(r" *([0-9]{1,12})(?:-([0-9]{1,12}))? *")
 _JOINED_CELLS: Final = re.compile(r"[;,\t|].*[;,\t|] *\"?-?[0-9][0-9.,]*\"? *(?:[;,\t|]|$)")
 """Matches a cell that contains a whole row separated by a different delimiter."""
-_MIN_SUMMED_ROWS: Final = 3
-"""The fewest rows that a total can sum. With fewer, a match is often chance, as in 10, 20, 30."""
 _BALANCE_ROW: Final = "a balance"
+_LISTED_ROW: Final = "listed in --skip-rows"
+_TOTAL_ROW: Final = "a total"
 _TEXT_ROW: Final = "no date and no amount"
 _UNKNOWN_STATUS: Final = "not known to be settled"
 _ANSWERS: Final = (("date",), ("amount",), ("units",), ("sign", "debit_values", "unsigned", "fee"))
@@ -225,15 +227,17 @@ class Table:
         Raises:
             TableError: a value is ambiguous without another option.
         """
+        self._row_doubts = RowDoubts(self.columns, self._money)
         yield from self._preamble()
         # A user column can name the account, or the counterparty of a single account.
         stated = self._stated_balances()
         by_currency, by_user = BalanceCheck(stated), BalanceCheck(stated)
-        total, count, is_valid = Decimal(0), 0, True
-        self.totals = Totals()
+        total, count, invalid = Decimal(0), 0, set()
+        self.totals, self.periods, self.warnings = Totals(), [], []
         for row, cells in self.body():
             padded = self._padded(cells)
             if reason := self._reasons.get(row):
+                self._note_skipped(row, padded, reason)
                 yield Skipped(row, _with_text(reason, cells))
                 continue
             try:
@@ -241,6 +245,7 @@ class Table:
                 self._check_settled(row, padded)
                 record = self._record(row, padded)
                 amount, currency = record.amount or (Decimal(0), None)
+                self._note_record(record, padded)
                 if not _contains(self._keep, row):
                     self._check_not_merged(row, cells)
                     self._check_not_summary(
@@ -255,14 +260,57 @@ class Table:
                     by_currency.add(row, currency, amount, balance, record.day)
                     by_user.add(row, (record.user, currency), amount, balance)
             except CellError as error:
-                is_valid = False
+                invalid.add(row)
                 yield Fault(row, _OTHER_HEADER if resembles_header(cells) else str(error))
             except QuestionError as error:
                 raise QuestionError(f"row {row}: {error}", **error.assumed) from error
             else:
                 yield record
-        if is_valid:
-            yield from self._final_checks(by_currency, by_user)
+        mismatches = [] if invalid else list(self._final_checks(by_currency, by_user))
+        yield from (one for one in self._questions() if one.line not in invalid)
+        yield from mismatches
+
+    def check_currencies(self, currency_of: Callable[[str], str | None]) -> list[str]:
+        """Compare the currencies that `read` found with the accounts, and return the warnings.
+
+        Raises:
+            TableError: a row would be booked in its account's currency, but states another.
+        """
+        doubts = self._row_doubts.of_accounts(currency_of)
+        if questions := [f"row {one.row}: {one.text}." for one in doubts if one.is_question]:
+            raise TableError(questions[0])
+        return [f"row {one.row}: {one.text}." for one in doubts]
+
+    def _questions(self) -> Iterator[Fault]:
+        """Yield the doubts that stop an import, and add the others to the warnings."""
+        if self.options.is_undo:  # An undo must read the rows as an earlier version recorded them.
+            return
+        period = self.periods[0] if self.periods and self.is_confirmed else None
+        for one in self._row_doubts.of_file(period, self.direction):
+            if one.is_question and self.options.moves_money:
+                yield Fault(one.row, one.text)
+            else:
+                self.warnings.append(f"row {one.row}: {one.text}.")
+
+    def _note_record(self, record: Record, cells: list[str]) -> None:
+        if record.amount is None:
+            return
+        self._row_doubts.add_currency(record.row, cells, record.user, record.amount.currency)
+        if self.columns.is_statement and not self._is_own_format:
+            net = EXACT.subtract(record.amount.value, record.fee)
+            is_kept = _contains(self._keep, record.row)
+            self._row_doubts.add_amount(record.row, cells, record.day, net, is_kept=is_kept)
+
+    def _note_skipped(self, row: int, cells: list[str], reason: str) -> None:
+        is_named = reason in {_TOTAL_ROW, _TEXT_ROW} and any(map(mentions_balance, cells))
+        if self.columns.has_amount and (is_named or reason in {_BALANCE_ROW, _LISTED_ROW}):
+            with suppress(CellError, TableError):  # The first transaction is invalid.
+                self._row_doubts.add_balance(row, cells, self._first_currency())
+
+    @property
+    def _is_own_format(self) -> bool:
+        """Whether `reconcile --bank-only` wrote the table, which then has no summary rows."""
+        return tuple(self.header.cells) in {IMPORT_COLUMNS, BOOKING_COLUMNS}
 
     def _review(self) -> None:
         """Assign the roles and apply what the data implies. Raises TableError for what is open.
@@ -342,10 +390,19 @@ class Table:
             self._money.survey(padded)
             if options.unsettled or not self._unsettled(padded):
                 evidence.add(row, padded)
+                if evidence.rows[-1][0] == row and self._is_summary(row, padded):
+                    evidence.summaries.add(row)
         self._first_cells = evidence.rows[0][1] if evidence.rows else []
         self._money.check_conventions()
         self._dates.check_conversion()
         return evidence
+
+    def _is_summary(self, row: int, cells: list[str]) -> bool:
+        """Return whether a row that is not skipped lacks a date, or has the label of a summary."""
+        if self.is_dated and split_date(self.columns.value("date", cells)) is None:
+            return True
+        is_labeled = row in self._labels or any(map(is_balance_label, cells))
+        return is_labeled and not _contains(self._keep, row)
 
     def _stated_balances(self) -> dict[int, Decimal]:
         """Return the balances stated in opening and closing rows, omitting unparsable values."""
@@ -404,13 +461,15 @@ class Table:
                 detail = f"this may be a transaction, but the header is in row {self.header.row}"
                 yield Fault(row, f"{detail}. Pass `--skip-rows {row}` or `--header-row N`")
             elif used_width(cells):
+                self._row_doubts.add_title(row, cells)
+                self._note_skipped(row, self._padded(cells), _TEXT_ROW)
                 yield Skipped(row, _with_text("above the table", cells))
 
     def _skip_reason(self, row: int, cells: list[str], labels: dict[str, str]) -> str | None:
         """Return the reason to skip a row, or None if the row must be a valid transaction."""
         is_hidden = isinstance(cells, HiddenRow) and lists_hidden(self.options.skip_rows)
         if is_hidden or _contains(self._skip, row):
-            return "listed in --skip-rows"
+            return _LISTED_ROW
         reason = self._content_reason(row, cells, labels)
         # A row with too many cells has shifted values. A closing balance may name no account.
         if self.options.where and used_width(cells) <= len(self.header.cells):
@@ -445,7 +504,7 @@ class Table:
         if labels and (lacks_date or lacks_amount or lacks_user):
             # A payment to a company named Total is not a summary, even if its date is mistyped.
             is_mistyped = any(map(str.isdigit, day)) and day.strip() not in labels.values()
-            return None if lacks_date and is_mistyped else "a total"
+            return None if lacks_date and is_mistyped else _TOTAL_ROW
         is_damaged = resembles_transaction(cells) or _JOINED_CELLS.search(cells[0][:1000])
         return _TEXT_ROW if lacks_date and lacks_amount and not is_damaged else None
 
@@ -487,9 +546,9 @@ class Table:
             return
         label = self._labels.get(row)
         is_sum = summed > 1 and not self.is_dated and "" in cells[: self._width]
-        if row == self._last_row and summed >= _MIN_SUMMED_ROWS:
+        if row == self._last_row and summed >= MIN_SUMMED_ROWS:
             is_sum |= not self.columns.value("balance", cells).strip()
-        if (label or is_sum) and tuple(self.header.cells) not in {IMPORT_COLUMNS, BOOKING_COLUMNS}:
+        if (label or is_sum) and not self._is_own_format:
             cause = f"{label!r} may mark a summary" if label else "the amount looks like a total"
             raise CellError(
                 f"{cause}. Pass `--skip-rows {row}`, or `--keep-rows {row}` if the row is a "

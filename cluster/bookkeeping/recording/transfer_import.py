@@ -44,7 +44,7 @@ from bitnexus.cluster.bookkeeping.reconcile.duplicates import (
     can_be_chance,
     find_duplicates,
 )
-from bitnexus.cluster.bookkeeping.recording.report import ImportReport, Summary
+from bitnexus.cluster.bookkeeping.recording.report import ImportReport, Summary, reading
 from bitnexus.cluster.bookkeeping.recording.table_import import ImportOptions, TableImport
 from bitnexus.cluster.output import counted, print_line, progress_bar, warn, write_json
 from bitnexus.consensus.currencies import DECIMALS
@@ -422,6 +422,9 @@ class TransferImport(TableImport):
         misfits = ((row.line, self._accounts.misfit(row)) for row in self._rows())
         if faults := [Fault(line, detail) for line, detail in misfits if detail]:
             self._report.refuse(faults, ExitCode.INPUT)
+        with reading(self._report.file):
+            for warning in self._table.check_currencies(self._accounts.currencies.get):
+                warn(warning)
         for name in self._accounts.missing:  # validate each account before the first is opened
             default = self._accounts.currencies.get(self._statement_of or "", NO_CURRENCY)
             open_operation(

@@ -121,6 +121,8 @@ def reconcile_command(
         table, rows = _read(file, request, as_json=nodes.as_json)
         window, balances = _window(table, rows, request), _closing_balances(table, request)
         sides = nodes.call(partial(_read_sides, rows, window, balances, previous, request))
+        for warning in table.check_currencies(lambda _: sides.books.page.currency):
+            warn(warning)
     report = min(map(sides.compare, sides.closings), key=lambda one: one.differences)
     lines, keys = _unmatched_lines(report), marks.missing_entries(report) if marks else set()
     keys |= {key for pair in report.decisions.pairs for key in pair} - report.items.keys()

@@ -46,12 +46,21 @@ def test_import_is_no_worse_than_in_a_release(family, seed):
 def test_recorded_outcomes_belong_to_the_generated_cases(family):
     recorded = {version: one[family]["digest"] for version, one in RECORDED.items()}
     advice = f"the family {family} has changed, so record each release again"
-    assert dict.fromkeys({"0.9.0", "0.10.0", *RECORDED}, digest(family)) == recorded, advice
+    assert dict.fromkeys({"0.9.0", "0.10.0", "0.11.0", *RECORDED}, digest(family)) == recorded, (
+        advice
+    )
 
 
-def test_sample_detects_the_faults_of_0_10_0():
-    outcomes = {case: recorded_outcomes(*case)["0.10.0"] for case in SAMPLE}
+@pytest.mark.parametrize(
+    ("version", "faults"),
+    [
+        ("0.10.0", {("marks", WRONG), ("sequels", ASKED), ("sequels", WRONG)}),
+        ("0.11.0", {("balance_rows", WRONG), ("currencies", WRONG)}),
+    ],
+)
+def test_sample_detects_the_faults_of_a_release(version, faults):
+    outcomes = {case: recorded_outcomes(*case)[version] for case in SAMPLE}
     failures = {
         (case[0], one) for case, one in outcomes.items() if one not in allowed_outcomes(*case)
     }
-    assert {("marks", WRONG), ("sequels", ASKED), ("sequels", WRONG)} <= failures
+    assert faults <= failures

@@ -205,7 +205,7 @@ def balance_rows(rng):
     opening = rng.choice([OPENING, OPENING, Decimal("27109.05"), Decimal("-310.40")])
     closing = opening + sum(one.amount for one in entries)
     labels = rng.choice(spellings.BALANCE_LABELS + spellings.UNKNOWN_BALANCE_LABELS)
-    ends = [(date(2026, 3, 1), opening), (date(2026, 3, 31), closing)]
+    ends = [(date(2026, 2, 28), opening), (date(2026, 3, 31), closing)]
     if not layout.has_balance and rng.random() < 0.15:  # In a T-account, both sides are equal.
         ends[1] = (ends[1][0], -closing)
     first, last = (

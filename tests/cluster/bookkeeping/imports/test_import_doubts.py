@@ -1,0 +1,293 @@
+"""No balance or foreign amount is booked in silence, and the advice leads to the right import."""
+
+import random
+import re
+import shlex
+from datetime import date
+from decimal import Decimal
+
+import pytest
+
+from bitnexus.node.process.errors import ExitCode
+from tests.cluster.bookkeeping.imports.corpus import spellings
+from tests.cluster.bookkeeping.imports.corpus.files import Entry, Layout, draw_entries, draw_signs
+from tests.node.cli_stage import run
+from tests.node.nowhere import NOWHERE
+
+OFFLINE = ("--dry-run", "--json", "--node", f"http://{NOWHERE}", "--timeout", "0.01")
+PAYMENTS = ("Rent,-800.00", "Salary,+2000.00", "Grocer,-58.40")
+SPLIT = "Text,Debit,Debit currency,Credit,Credit currency"
+
+
+def table(header, *rows):
+    dated = (f"2026-03-{1 + min(day, 27):02},{row}\n" for day, row in enumerate(rows))
+    return f"Date,{header}\n" + "".join(dated)
+
+
+def statement(*rows):
+    return table("Text,Amount", *rows)
+
+
+@pytest.fixture
+def file(tmp_path):
+    return tmp_path / "rows.csv"
+
+
+@pytest.fixture
+def preview(file):
+    def preview(text, options="", encoding="utf-8"):
+        file.write_bytes(text.encode(encoding))
+        words = shlex.split(f"--account bank --counter-account other {options}")
+        return run("import", file, *words, *OFFLINE)
+
+    return preview
+
+
+@pytest.fixture
+def bank(served, request):
+    name = f"doubts:{random.Random(request.node.name).randrange(10**9)}"
+    with served.ledger() as ledger:
+        for account in (name, f"{name}:other"):
+            ledger.open_account(account, currency="CHF", floor=None)
+    return name
+
+
+def amounts(result):
+    assert 0 == result.code, result.stderr
+    return [Decimal("-" * (one["from"] == "bank") + one["amount"]) for one in result.documents]
+
+
+def doubted_rows(result):
+    return sorted(set(map(int, re.findall(r"`--skip-rows (\d+)`", result.stdout + result.stderr))))
+
+
+@pytest.mark.parametrize("labels", spellings.BALANCE_LABELS, ids=str)
+def test_balances_are_skipped_or_questioned_and_the_answer_imports_the_payments(labels, preview):
+    rng = random.Random(str(labels))
+    layout = Layout.draw(rng, signs="two columns", has_balance=False)
+    entries = draw_entries(rng, draw_signs(rng, 0.3))
+    opening = Decimal("5000.00")
+    closing = opening + sum(one.amount for one in entries)
+    days = date(2026, 2, 28), date(2026, 3, 31)
+    first, last = (spellings.decorate(rng, *pair) for pair in zip(labels, days, strict=True))
+    text = layout.write([Entry(days[0], opening, first), *entries, Entry(days[1], closing, last)])
+    result = preview(text)
+    if rows := doubted_rows(result):
+        assert ExitCode.INPUT == result.code
+        result = preview(text, f"--skip-rows {','.join(map(str, rows))}")
+    assert sorted(one.amount for one in entries) == sorted(amounts(result))
+    assert [] == doubted_rows(result)
+
+
+QUESTIONS = {
+    "label alone": (statement(*PAYMENTS, "|Saldo finale,28359.05"), [5]),
+    "label between payments": (statement("a,-1.50", "Closing balance (EUR),7.00", "b,-2.00"), [3]),
+    "opening balance in the title": (
+        "Balance at start: 5000.00\n" + statement(*PAYMENTS, "Your balance today,6141.60"),
+        [6],
+    ),
+    "debt": (statement("Balance owed,300.00", *PAYMENTS, "Balance now,841.60"), [2, 6]),
+    "daily balances": (
+        statement(
+            "a,-1.00", "Balance tonight,99.00", "b,-2.00", "Balance tonight,97.00", "c,-4.00"
+        ),
+        [3, 5],
+    ),
+    "opening row with a running balance": (
+        table("Text,Amount,Balance", "Balance at start,50.00,50.00", "a,-1.00,49.00", "b,-2,47.00"),
+        [2],
+    ),
+    "after many rows": (
+        statement("Opening balance,9000.00", *["Tea,-1.50"] * 1_500, "Balance today,6750.00"),
+        [1503],
+    ),
+}
+
+
+@pytest.mark.parametrize(("text", "rows"), QUESTIONS.values(), ids=QUESTIONS)
+def test_balance_stops_the_import_until_it_is_skipped_or_kept(text, rows, preview):
+    asked = preview(text, "--unsigned credit")
+    assert ExitCode.INPUT == asked.code
+    assert rows == doubted_rows(asked)
+    listed = ",".join(map(str, rows))
+    kept = preview(text, f"--unsigned credit --keep-rows {listed}")
+    skipped = preview(text, f"--unsigned credit --skip-rows {listed}")
+    assert len(amounts(kept)) - len(rows) == len(amounts(skipped))
+    assert [] == doubted_rows(kept)
+
+
+@pytest.mark.parametrize(
+    ("text", "rows"),
+    [
+        (statement("Opening balance,5000.00", *PAYMENTS, "Lõppseis,6141.60"), [6]),
+        (statement("Algseis,5000.00", *PAYMENTS, "Closing balance,6141.60"), [2]),
+        (statement("Algseis,5000.00", *PAYMENTS, "Lõppseis,-6141.60"), [2, 6]),
+        (statement("Balance at start of period,5000.00", *PAYMENTS), [2]),
+        (statement("Balance transfer,-500.00", *PAYMENTS, "Balance transfer,-20.00"), []),
+        (statement(*PAYMENTS, "Balance transfer,-1141.60"), []),
+        (statement("Opening balance,0.00", *PAYMENTS, "Closing balance,1141.60"), []),
+        (table("Text,Amount,Source", *(f"{row},Balance (EUR)" for row in PAYMENTS)), []),
+        (statement("Opening balance,9", "a,-1", "Final balance (EUR),-3", "Closing balance,5"), []),
+        (statement("Rent,-800.00", "USD balance,+90.00", "Grocer,-58.40"), []),
+        (table("Text,Amount,Balance", "a,-1,9.00", "b,-2,7.00", "Final balance (EUR),-3,4.00"), []),
+    ],
+)
+def test_weak_evidence_of_a_balance_never_stops_the_import(text, rows, preview):
+    result = preview(text)
+    assert 0 == result.code, result.stderr
+    assert rows == doubted_rows(result)
+
+
+def test_month_without_payments_has_two_equal_balances(preview):
+    result = preview(statement("Saldo Monatsanfang,-50.00", "Saldo Monatsende,-50.00"))
+    assert ExitCode.INPUT == result.code
+    assert [2, 3] == doubted_rows(result)
+
+
+def test_submit_only_warns_about_a_balance(file):
+    file.write_text(QUESTIONS["label alone"][0])
+    result = run("submit", "--file", file, "--user", "=ada", "--kind", "=bank", *OFFLINE)
+    assert 4 == len(result.documents)
+    assert "warning: row 5: '|Saldo finale' mentions a balance" in result.stderr
+
+
+def test_reconcile_asks_and_warns_about_balances(command, bank, file):
+    line = f"reconcile {file} --account {bank}"
+    file.write_text(QUESTIONS["label alone"][0])
+    assert [5] == doubted_rows(command(line, ExitCode.INPUT))
+    file.write_text(statement("Opening balance,5000.00", *PAYMENTS, "Lõppseis,6141.60"))
+    assert [6] == doubted_rows(command(line, ExitCode.NOT_RECONCILED))
+
+
+@pytest.mark.parametrize(
+    ("text", "former_options"),
+    [
+        (QUESTIONS["label alone"][0], "--keep-rows 5"),
+        (table(SPLIT, "a,5.00,CHF,,", "b,,,150.00,USD", "c,1.00,CHF,,"), "--ignore-columns 4,6"),
+    ],
+)
+def test_undo_needs_no_answer(text, former_options, served, command, bank, file):
+    file.write_text(text)
+    line = f"import {file} --account {bank} --counter-account {bank}:other --currency =CHF"
+    command(f"{line} {former_options}")
+    command(f"{line} --dry-run", ExitCode.INPUT)
+    command(f"{line} --undo --yes")
+    with served.ledger() as ledger:
+        assert 0 == ledger.account(bank).balance
+
+
+FOREIGN = {
+    "split columns": table(SPLIT, "a,5.00,CHF,,", "b,,,150.00,USD", "c,,,7.00,CHF"),
+    "one amount column": table("Amount,Dr Ccy,Cr Ccy", "-5.00,CHF,", "+150.00,,USD", "+7.00,,CHF"),
+    "only foreign rows have a currency": table(
+        "Amount,Amount currency", "-5.00,", "+150.00,USD", "+7.00,"
+    ),
+    "after many rows": table(
+        SPLIT, "a,5.00,CHF,,", *["z,0.00,CHF,,"] * 1_200, "b,,,150.00,USD", "c,,,7.00,CHF"
+    ),
+}
+
+
+@pytest.mark.parametrize("text", FOREIGN.values(), ids=FOREIGN)
+def test_foreign_amount_is_refused_and_can_be_omitted(text, served, command, bank, file):
+    file.write_text(text)
+    line = f"import {file} --account {bank} --counter-account {bank}:other"
+    for refused in (line, f"{line} --currency =CHF", f"reconcile {file} --account {bank}"):
+        error = command(refused, ExitCode.INPUT).stderr
+        assert "USD" in error
+        assert "--where currency=CHF`" in error
+    command(f"{line} --currency =CHF --where currency=CHF")
+    with served.ledger() as ledger:
+        assert 2 == ledger.account(bank).balance
+
+
+@pytest.mark.parametrize(
+    ("text", "options", "words"),
+    [
+        (table(SPLIT, "a,5.00,USD,,", "b,,,1.00,USD"), "", "'Debit currency' gives the currency"),
+        (table("Debit (CHF),Credit (USD)", "5.00,", ",1.00"), "", "--where currency=USD"),
+        (table("Amount (USD)", "-5.00"), "--currency none", "gives the currency USD"),
+        (table("Amount,Fee", "-5.00,1.00 USD"), "--fee Fee", "'Fee' gives the currency USD"),
+        (
+            table("Amount,Fee,Fee ccy", "-5.00,1.00,USD"),
+            "--fee Fee --currency =CHF",
+            "'Fee ccy' gives",
+        ),
+        (table(SPLIT, "a,9.00,USD,8.00,CHF"), "--where currency=CHF", "amounts in USD and CHF"),
+        (table(SPLIT, "a,9.00,USD,8.00,CHF"), "", "amounts in USD and CHF"),
+    ],
+)
+def test_each_stated_currency_must_be_the_booked_currency(
+    text, options, words, command, bank, file
+):
+    file.write_text(text)
+    line = f"import {file} --account {bank} --counter-account {bank}:other {options}"
+    assert words in command(line, ExitCode.INPUT).stderr
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        (table("Amount", "-$5.00"), "column 'Amount' gives the currency $"),
+        (table("Amount,Unit", "-5.00,", "-1.00,USD"), "column 'Unit' gives the currency USD"),
+        (table(SPLIT, "a,5.00,Dollar,,"), "gives the currency DOLLAR"),
+        (table("Amount,Balance (USD)", "-5.00,1.00"), "'Balance (USD)' gives the currency USD"),
+        ("Currency:,USD\n" + table("Amount", "-5.00"), "row 1 gives the currency USD"),
+    ],
+)
+def test_possible_foreign_amount_gets_a_warning(text, words, preview):
+    result = preview(text, "--currency =CHF")
+    assert 0 == result.code, result.stderr
+    assert words in result.stderr
+
+
+@pytest.mark.parametrize("options", ["", "--currency =CHF"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        table("Amount,Original currency", "-5.00,USD", "-1.00,CHF", "-2.00,EUR"),
+        table("Amount,Orig. amount,Orig. ccy", "-5.00,6.00,USD", "-1.00,1.20,USD", "-2,2.4,USD"),
+        table(f"{SPLIT},Balance", "a,5.00,CHF,,,95.00", "b,1.00,USD,,,94.00", "c,2.00,CHF,,,92.00"),
+        table("Amount,Name", "-5.00,Bob", "-1.00,", "-2.00,"),
+    ],
+)
+def test_original_currency_changes_nothing(text, options, preview):
+    result = preview(text, options)
+    assert [-5, -1, -2] == amounts(result)
+    assert "USD" not in {one.get("currency") for one in result.documents}
+    assert "gives the currency" not in result.stderr
+
+
+@pytest.mark.parametrize("options", ["", "--unsigned credit"])
+@pytest.mark.parametrize(
+    "total",
+    ["All rows,,,,10.00", "2026-03-31,Total,,,10.00", "2026-03-31,Yhteensä,,,10.00"],
+)
+def test_a_total_does_not_make_a_constant_column_a_sign(total, options, preview):
+    rows = ("a,NOR,Ut,1.00", "b,NOR,Inn,2.00", "c,NOR,Ut,3.00", "d,NOR,Ut,4.00")
+    error = preview(table("Text,Country,Art,Amount", *rows) + total, options).stderr
+    assert "--sign-column Country" not in error
+    assert ("--sign-column Art" in error) == (not options)
+
+
+def test_a_total_does_not_hide_two_amount_columns(preview):
+    rows = ("NOR,20.00,", "NOR,,8.00", "NOR,1.00,")
+    error = preview(table("Country,Received,Spent", *rows) + "All rows,,21.00,8.00").stderr
+    assert {"--amount", "--debit", "--skip-rows", "--date"} == set(re.findall(r"`(--\S+) ", error))
+
+
+@pytest.mark.parametrize(
+    ("cells", "encoding", "currency"),
+    [
+        (("\\250,000", "-\\80,000"), "cp932", "JPY"),
+        (("\\250,000", "\\-80,000"), "utf-8", "JPY"),
+        (("￥250,000", "-\\80,000"), "cp932", "JPY"),
+        (("¥250,000", "(¥80,000)"), "utf-8", "JPY"),
+        (("\\250,000", "-\\80,000"), "cp949", "KRW"),
+    ],
+)
+def test_yen_and_won_signs_are_read(cells, encoding, currency, preview):
+    text = table("Amount", *(f'"{cell}"' for cell in cells))
+    result = preview(text, f"--encoding {encoding} --currency ={currency}", encoding)
+    assert [250_000, -80_000] == amounts(result)
+    assert "gives the currency" not in result.stderr
