@@ -14,12 +14,17 @@ from typing import Final
 _STDERR: Final = 2
 
 
-def open_missing_streams() -> None:
-    """Open the null device for each missing standard stream, also for child processes."""
+def open_missing_descriptors() -> None:
+    """Open the null device as each missing standard descriptor, also for child processes."""
     # `open` returns the lowest free descriptor, so it never replaces an open descriptor.
     while (descriptor := os.open(os.devnull, os.O_RDWR)) <= _STDERR:
         os.set_inheritable(descriptor, True)  # noqa: FBT003 - the argument is positional only
     os.close(descriptor)
+
+
+def open_missing_streams() -> None:
+    """Open the missing descriptors and their streams in `sys`. Only entry points may call this."""
+    open_missing_descriptors()
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
             stream = open(os.devnull, mode, encoding="utf-8", errors="backslashreplace")  # noqa: PTH123, SIM115 - open until the process exits

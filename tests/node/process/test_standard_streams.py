@@ -16,6 +16,7 @@ import os, runpy, signal, sys
 from bitnexus.node.runtime.node import Node
 
 async def start_then_stop(node, start=Node.start):
+    assert None not in (sys.stdin, sys.stdout, sys.stderr), "the entry point opens the streams"
     await start(node)
     os.kill(os.getpid(), signal.SIGTERM)
 
@@ -32,6 +33,7 @@ async def main():
         pass
 
 uvloop.run(main())
+assert sys.stdout is None, "a library leaves the streams of its host alone"
 """
 
 
@@ -80,11 +82,13 @@ def test_error_keeps_its_exit_code_and_stays_out_of_standard_output():
 
 
 @pytest.mark.parametrize("closed", ["<&-", ALL])
-@pytest.mark.parametrize("entry", [("bitnexus.node",), ("bitnexus.cluster", "node", "run")])
+@pytest.mark.parametrize(
+    "entry", ["bitnexus.node", "bitnexus.cluster node run", "bitnexus.cluster.cli.app node run"]
+)
 def test_node_starts_and_stops_cleanly(entry, closed, tmp_path):
     (config,) = cluster_folders(tmp_path, 1)
     configure(config.data_dir, http_port=0)
-    ended = python(closed, "-c", RUN_NODE, *entry, "--data-dir", config.data_dir)
+    ended = python(closed, "-c", RUN_NODE, *entry.split(), "--data-dir", config.data_dir)
     assert 0 == ended.returncode, ended.stderr
 
 
