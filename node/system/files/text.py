@@ -47,6 +47,9 @@ _DOUBLE_BYTE: Final = {
 """The range of the common characters in the Korean and the two Chinese encodings."""
 _WHOLE_WORD: Final = re.compile(r"[^\x00-\x7f]{2}|(?<![a-zA-Z])[^\x00-\x7f](?![a-zA-Z])")
 """Does not match the single accented letters of a Latin script."""
+_NOT_CYRILLIC: Final = re.compile(rb"[\x80-\xbf]")
+"""The Russian alphabet of cp1251 starts above these bytes."""
+_PRIVATE_USE: Final = re.compile(r"[\ue000-\uf8ff]")
 _SAMPLE_BYTES: Final = 1 << 16
 _SHOWN_READINGS: Final = 4
 _SHOWN_CHARACTERS: Final = 12
@@ -157,21 +160,24 @@ class _Decoder:
         around = data[max(0, start - _SHOWN_CHARACTERS) : start + _SHOWN_CHARACTERS]
         around = max(around.splitlines(), key=lambda part: not part.isascii())
         asian |= dict([japanese] if japanese else [])
-        shown = [f"{text!r} in {name}" for name, text in asian.items()]
-        shown += (
+        # Latin scripts have single accented letters, and other scripts have whole words.
+        likely = ["cp1252", "cp1250"]
+        if re.search(rb"[\x80-\xff]{4}", around):
+            is_cyrillic = re.search(rb"[\xe0-\xff]{3}", around) or not _NOT_CYRILLIC.search(rest)
+            likely = ["cp1251", "gb18030"] if is_cyrillic else ["gb18030", "cp1251"]
+        shown = {name: f"{text!r} in {name}" for name, text in asian.items()}
+        if likely[0] == "cp1251":  # Cyrillic words are often valid double-byte text too.
+            shown = {"cp1251": f"{around.decode('cp1251', 'replace').strip()!r} in cp1251"} | shown
+        others = (
             f"{text.strip()!r} in {'/'.join(names)}"
             for text, names in _readings(around).items()
-            if asian.keys().isdisjoint(names)
+            if shown.keys().isdisjoint(names)
         )
-        readings = "; ".join(shown)
+        readings = "; ".join([*shown.values(), *others])
         detail = f"{where} is not UTF-8 text. The text around it reads {readings}"
-        # Latin scripts have single accented letters, and other scripts have whole words.
-        likely: tuple[str, ...] = ("cp1252", "cp1250")
-        if re.search(rb"[\x80-\xff]{4}", around):
-            is_cyrillic = re.search(rb"[\xe0-\xff]{3}", around)
-            likely = ("cp1251", "gb18030") if is_cyrillic else ("gb18030", "cp1251")
-        likely = tuple(dict.fromkeys([*asian, *likely]))
-        return TextFileError(detail, is_encoding=True, likely=likely)
+        return TextFileError(
+            detail, is_encoding=True, likely=tuple(dict.fromkeys([*shown, *likely]))
+        )
 
 
 def _japanese(data: bytes) -> tuple[str, str] | None:
@@ -203,7 +209,7 @@ def _chinese_or_korean(data: bytes) -> dict[str, str]:
         common = sum(first <= one.encode(name) <= last for one in letters)
         # Traditional characters are rare in GB18030, whereas Korean text has only Hangul.
         is_common = common == len(letters) if name == "cp949" else 4 * common > len(letters)
-        if letters and is_common and _WHOLE_WORD.search(text):
+        if letters and is_common and _WHOLE_WORD.search(text) and not _PRIVATE_USE.search(text):
             found[name] = _first_words(text)
     return found
 

@@ -95,6 +95,8 @@ def test_east_asian_text_is_shown_in_its_encoding(encoding):
         ("Libellé;Crédit;Débit", "cp1252"),
         ("Částka;Příští splátka", "cp1250"),
         ("Дата;Сумма;Описание", "cp1251"),
+        ("Дата;Счет;Цена", "cp1251"),
+        ("ОПЛАТА", "cp1251"),
     ],
 )
 def test_european_text_is_not_taken_for_east_asian_text(text, encoding):
