@@ -7,7 +7,7 @@ ids, `matching` compares them with the ledger, and `legacy` recognizes the impor
 `undo` finds the transfers of an import.
 
 `review` finds what is not understood in a table, and `questions` collects all open questions.
-`doubts` checks all rows for balances (`balance_rows`) and for foreign amounts (`currencies`).
+`row_checks` checks all rows for balances (`balance_rows`) and for foreign amounts (`currencies`).
 `reconciliation` checks a statement against its account, and `former` recognizes rows that were
 recorded under another reading. `selection` filters the rows of one account and one currency.
 

@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, QuestionError
-from bitnexus.cluster.bookkeeping.imports.rows import NumberCell
+from bitnexus.cluster.bookkeeping.imports.rows import NumberCell, ShiftJisCell
 from bitnexus.consensus.currencies import DECIMALS
 
 if TYPE_CHECKING:
@@ -50,19 +50,18 @@ _SYMBOLS: Final = {
     "MX$": "MXN",
     "NT$": "TWD",
 }
-YEN_SIGNS: Final = frozenset({"¥", "￥", "\\"})
-"""Shift JIS has the yen sign, and Korean code pages the won sign, in place of the backslash."""
+YEN_SIGNS: Final = frozenset({"¥", "￥"})
 SHARED_SYMBOLS: Final = {
-    "$": "..D|MXN|ARS|CLP|COP|CUP|DOP|UYU|BRL|CVE|MOP|NIO|TOP|WST|USD.+",
+    "$": "USD|..D|MXN|ARS|CLP|COP|CUP|DOP|UYU|BRL|CVE|MOP|NIO|TOP|WST|USD.+",
     "C$": "CAD|NIO",
-    **dict.fromkeys(YEN_SIGNS, "JPY|CN[YH]|KRW"),
-    "元": "CN[YH]|TWD|HKD|MOP",
+    **dict.fromkeys(YEN_SIGNS, "JPY|CN[YH]"),
+    "元": "CNY|CNH|TWD|HKD|MOP",
     "KR": "SEK|NOK|DKK|ISK",
-    "FR": "..F",
-    "RS": "..R",
+    "FR": "CHF|..F",
+    "RS": "INR|..R",
     "R": "ZAR",
 }
-"""The symbols that do not identify a currency, each with a pattern of the codes that use it."""
+"""The symbols that several currencies use, each with a pattern of codes, the most common first."""
 
 _MAX_CHARACTERS: Final = 100
 _MAX_DIGITS: Final = 40
@@ -123,6 +122,8 @@ def split_amount(cell: str) -> WrittenAmount | None:
     """Split a cell into digits, sign and currency. Return None if the cell is not an amount."""
     if isinstance(cell, NumberCell):
         return WrittenAmount(cell.removeprefix("-"), "-" * cell.startswith("-"), "", "point")
+    if isinstance(cell, ShiftJisCell):
+        cell = cell.replace("\\", "¥")
     if simple := _SIMPLE.fullmatch(cell):
         return WrittenAmount(simple[2], simple[1], "", _decimal_mark(simple[3] or ""))
     return _split_formatted((cell if cell.isascii() else cell.translate(_PLAIN)).strip())
@@ -162,7 +163,7 @@ def magnitude(cell: str, written: WrittenAmount, column_mark: DecimalMark | None
     """
     mark = written.mark or column_mark
     if mark is None and written.symbol in YEN_SIGNS and "," in written.digits:
-        mark = "point"  # Yen, yuan and won never have three decimals.
+        mark = "point"  # Yen and yuan never have three decimals.
     if mark is None and _AMBIGUOUS.fullmatch(written.digits):
         small, large = written.digits.replace(",", "."), re.sub("[.,]", "", written.digits)
         point, comma = (small, large) if "." in written.digits else (large, small)

@@ -1,220 +1,253 @@
 """Finds the rows of a statement that have a date and an amount, but may be balances.
 
-There are two kinds of evidence: a label that mentions a balance, and an amount that follows from
-the other rows. In the first or the last row, each kind causes a warning, and both together cause a
-question. A label that is nothing but the name of a balance causes a question in any row.
+There are two kinds of evidence: the label, and the equation `opening + payments = closing`. Either
+kind causes a warning. A question needs evidence that an ordinary payment does not give. A first
+deposit and a payment that empties the account also satisfy the equation, with a balance of zero.
 """
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from decimal import Decimal
-from itertools import combinations
+from itertools import combinations, pairwise, permutations, product
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from bitnexus.cluster.bookkeeping.imports.balance_labels import (
-    is_balance_label,
-    mentions_balance,
-    mentions_payment,
-)
+from bitnexus.cluster.bookkeeping.imports.balance_labels import Label
 from bitnexus.cluster.bookkeeping.imports.balances import exact_sum, rounded
-from bitnexus.cluster.bookkeeping.imports.errors import Doubt
+from bitnexus.cluster.bookkeeping.imports.errors import RowFinding
 from bitnexus.node.protocol.amounts import EXACT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from bitnexus.cluster.bookkeeping.imports.balances import Period
 
+MIN_SUMMED_ROWS: Final = 3
+"""The fewest rows that a total can sum. With fewer, a match is often chance, as in 10, 20, 30."""
+_MIN_STEPS: Final = 2
+"""One equality among round amounts is often chance."""
 _MAX_STATED: Final = 40
-_MAX_DOUBTS: Final = 100
+_MAX_LABELED: Final = 400
+_SHOWN_ROWS: Final = 20
 _SHOWN_CHARACTERS: Final = 60
-_FOLLOWS: Final = "the amount follows from the other rows"
+_PAYOUT: Final = re.compile(r"transfer|payout|sweep", re.IGNORECASE)
 
 
-class Line(NamedTuple):
+class AmountRow(NamedTuple):
     """A valid row with an amount other than zero."""
 
     row: int
     day: str
     amount: Decimal
-    texts: list[str]
-    """The cells that can hold a label, in column order."""
+    text: str
+    """The cell with the strongest label, or else the memo."""
+    label: Label
     has_balance: bool
     """Whether the row has a running balance."""
     is_kept: bool
     """Whether `--keep-rows` declares the row a transaction."""
 
 
-class BalanceRows:
-    """Examines the rows of one account in file order, in constant memory."""
+class _Match(NamedTuple):
+    """A row whose amount follows from the other rows."""
 
-    def __init__(self) -> None:
-        self._head: list[Line] = []
-        self._tail: deque[Line] = deque(maxlen=2)
-        self._count = 0
+    row: AmountRow
+    is_unusual: bool = False
+    """Whether a payment could give the equality only by chance."""
+
+
+class BalanceRows:
+    """Examines the rows of one account in file order, in bounded memory."""
+
+    def __init__(self, header_row: int) -> None:
+        self._header_row = header_row
+        self._ends: list[AmountRow] = []
+        """The first and the last row."""
+        self._by_date: list[AmountRow] = []
+        """The oldest and the newest row, which need not be the first and the last."""
         self._total = Decimal(0)
         self._stated: deque[tuple[int, Decimal]] = deque(maxlen=_MAX_STATED)
-        """The rows and the values of the possible balances that are not read as transactions."""
-        self._named: list[tuple[Line, str]] = []
-        """The rows whose labels are the names of balances. They do not count as payments."""
-        self._mention: tuple[Line, str, Decimal] | None = None
-        """The latest row that mentions a balance, its label, and the total up to that row."""
-        self._chained: dict[int, tuple[Line, str]] = {}
-        """The rows that mention a balance, and differ from such a row by the amounts between."""
+        """The row and the value of each possible balance that is not read as a transaction."""
+        self._labeled: dict[AmountRow, Decimal] = {}
+        """The rows with a label, each with the sum of the unlabeled rows before it."""
+        self._capacity = dict.fromkeys(Label, _MAX_LABELED)
+        self._unlabeled_total = Decimal(0)
+        self._unlabeled_count = 0
+        self._last_unlabeled: AmountRow | None = None
 
     def add_stated(self, row: int, values: Sequence[Decimal]) -> None:
-        """Add the numbers of a skipped row. A zero counts only if the row has no other number."""
-        self._stated.extend((row, one) for one in list(filter(None, values)) or values[:1])
+        """Add the numbers of a skipped row, without the zero that fills an unused column."""
+        self._stated.extend((row, value) for value in list(filter(None, values)) or values[:1])
 
-    def add(self, line: Line) -> None:
+    def add(self, row: AmountRow) -> None:
         """Add the next row."""
-        if not line.is_kept and mentions_balance(" ".join(line.texts)):
-            if name := next(filter(is_balance_label, line.texts), None):
-                if len(self._named) < _MAX_DOUBTS:
-                    self._named.append((line, name))
-                self.add_stated(line.row, [line.amount])
-                return
-            if label := _label(line, self._tail[-1] if self._tail else None):
-                self._add_mention(line, label)
-        self._count += 1
-        self._total = EXACT.add(self._total, line.amount)
-        self._tail.append(line)
-        if len(self._head) < len(("first", "second")):
-            self._head.append(line)
+        self._ends = [self._ends[0] if self._ends else row, row]
+        oldest, newest = self._by_date or (row, row)
+        self._by_date = [
+            row if row.day < oldest.day else oldest,
+            row if row.day > newest.day else newest,
+        ]
+        self._total = EXACT.add(self._total, row.amount)
+        if not row.label:
+            self._unlabeled_total = EXACT.add(self._unlabeled_total, row.amount)
+            self._unlabeled_count += 1
+            self._last_unlabeled = row
+        elif self._capacity[row.label]:
+            self._capacity[row.label] -= 1
+            self._labeled[row] = self._unlabeled_total
 
-    def doubts(self, period: Period | None, direction: int) -> list[Doubt]:
-        """Return the rows that may be balances, in file order.
+    def findings(self, period: Period | None, direction: int) -> list[RowFinding]:
+        """Return a question for each likely balance, and warnings about the possible balances.
 
         `period` has the opening and the closing balance if a running balance confirms the amounts.
         `direction` is the row order that the running balance shows, as in `BalanceCheck`.
         """
-        named = {line.row: line.amount for line, _ in self._named}
-        skipped = [one for one in self._stated if one[0] not in named]
-        if _has_both_balances(skipped, exact_sum([self._total, *named.values()])):
-            return []  # All rows are needed to lead from one balance to the other.
-        found = {one.row: one for one in self._ends(period, direction)}
-        for line, label in (*self._named, *self._chained.values()):
-            if not (period and line.has_balance) or _opens_account(line, period):
-                cause = _mention_text(label)
-                if line.row in self._chained:
-                    cause += f" and {_FOLLOWS}"
-                found[line.row] = _doubt(line.row, cause, is_question=True)
-        return sorted(found.values())
-
-    def _add_mention(self, line: Line, label: str) -> None:
-        """Compare a row with the previous row that mentions a balance, as daily balances do."""
-        if self._mention is not None and len(self._chained) < _MAX_DOUBTS:
-            previous, previous_label, total = self._mention
-            between = EXACT.subtract(self._total, total)
-            if between and _same_size(EXACT.subtract(line.amount, previous.amount), between):
-                self._chained[previous.row] = previous, previous_label
-                self._chained[line.row] = line, label
-        self._mention = line, label, EXACT.add(self._total, line.amount)
-
-    def _ends(self, period: Period | None, direction: int) -> Iterator[Doubt]:
-        """Examine the oldest and the newest row."""
-        if not self._head:
-            return
-        ends = [self._head[0], self._tail[-1]]
-        neighbors = [self._head[-1], self._tail[0]]
-        if ends[0].day > ends[1].day or (ends[0].day == ends[1].day and direction < 0):
-            ends.reverse()
-            neighbors.reverse()
-        oldest, newest = ends
-        following = _by_balance(oldest, newest, period) if period else self._by_sum(oldest, newest)
-        for line, neighbor in zip(ends, neighbors, strict=True):
-            label = _label(line, neighbor if self._count > 1 else None)
-            follows = line in following
-            if line.is_kept or (period and line.has_balance and not follows):
-                continue
-            if label and follows:
-                yield _doubt(line.row, f"{_mention_text(label)} and {_FOLLOWS}", is_question=True)
-            elif label or follows:
-                cause = _mention_text(label) if label else _FOLLOWS
-                yield _doubt(line.row, cause, is_question=False)
-
-    def _by_sum(self, oldest: Line, newest: Line) -> list[Line]:
-        """Return the ends that the other rows connect with another balance.
-
-        Signs are ignored, because a balance can be a debt, or can be in the opposite column.
-        """
-        total = self._total
-        if self._count == 1 or _has_both_balances(self._stated, total):
-            return []
-        found = [
-            line
-            for line, other in ((oldest, newest), (newest, oldest))
-            if any(self._leads_to(line, other, *stated) for stated in self._stated)
+        confirming = [
+            (start, end)
+            for (row, start), (other_row, end) in combinations(self._stated, 2)
+            if row != other_row and self._total and _connects(start, self._total, end)
         ]
-        between = exact_sum([total, oldest.amount.copy_negate(), newest.amount.copy_negate()])
-        has_evidence = self._count > len(self._head) or (
-            _label(oldest, newest) and _label(newest, oldest)
+        # From a balance of zero, the rows also add up if one of them is the opening balance.
+        if not self._ends or any(map(all, confirming)):
+            return []
+        matches = list(self._by_balance(period, direction) if period else self._by_sums())
+        following = {row for row, _ in matches if not row.is_kept and (row.label or not confirming)}
+        rows = following | {row for row in self._labeled if not (period and row.has_balance)}
+        asked = {row for row in rows if row.label == Label.NAME} | {
+            row
+            for row, is_unusual in matches
+            if row.label >= (Label.MENTION if is_unusual else Label.TERM)
+        }
+        listed = _row_list(asked)
+        advice = f"Pass `--skip-rows {listed}`, or list the transactions in `--keep-rows`"
+        found = [
+            RowFinding(row.row, f"{_cause(row, following)}. {advice}", is_question=True)
+            for row in asked
+        ]
+        groups = [[row] for row in following - asked] + [sorted(rows - following - asked)]
+        return sorted(found + [_warning(group, following) for group in groups if group])
+
+    def _by_balance(self, period: Period, direction: int) -> Iterator[_Match]:
+        """Yield the ends whose amounts equal the running balance of the adjacent rows."""
+        oldest, newest = sorted(self._ends, key=lambda row: (row.day, row.row * direction))
+        if _same_size(EXACT.add(period.opening, oldest.amount), oldest.amount):
+            yield _Match(oldest)
+        before = EXACT.subtract(period.closing, newest.amount)
+        if not newest.has_balance and _same_size(before, newest.amount):
+            yield _Match(newest, is_unusual=before == newest.amount)
+
+    def _by_sums(self) -> Iterator[_Match]:
+        """Yield the rows that are the opening or the closing balance of the other rows."""
+        unlabeled = self._unlabeled_total
+        last = self._last_unlabeled
+        is_long = self._unlabeled_count > MIN_SUMMED_ROWS
+        if last and is_long and EXACT.subtract(unlabeled, last.amount) == last.amount:
+            yield _Match(last)
+            if last not in self._ends:  # A total precedes the closing balance.
+                unlabeled = last.amount
+        terms = [row for row in self._labeled if row.label >= Label.TERM]
+        candidates = {*self._ends, *terms[:2], *terms[-2:]}
+        if {row.day for row in self._ends} != {row.day for row in self._by_date}:
+            candidates.update(self._by_date)
+        for opening, closing in permutations(candidates, 2):
+            if opening.day <= (closing if opening.label else self._by_date[0]).day:
+                for payments in self._payments(unlabeled, opening, closing):
+                    yield from self._as_pair(opening, payments, closing)
+        for row, (stated_row, stated) in product(candidates, self._stated):
+            for payments in filter(None, self._payments(unlabeled, row)):
+                yield from self._with_stated(row, payments, stated_row, stated)
+        if self._are_periodic():
+            yield from (_Match(row, is_unusual=True) for row in self._labeled)
+
+    def _payments(self, unlabeled: Decimal, *balances: AmountRow) -> set[Decimal]:
+        """Return the sum of the other rows, with and without the rows that have a label."""
+        return {
+            EXACT.subtract(self._total, exact_sum(row.amount for row in balances)),
+            EXACT.subtract(unlabeled, exact_sum(row.amount for row in balances if not row.label)),
+        }
+
+    def _as_pair(
+        self, opening: AmountRow, payments: Decimal, closing: AmountRow
+    ) -> Iterator[_Match]:
+        is_plausible = payments or min(opening.label, closing.label) >= Label.TERM
+        if (
+            is_plausible
+            and not closing.is_kept
+            and _connects(opening.amount, payments, closing.amount)
+        ):
+            is_exact = rounded(EXACT.add(opening.amount, payments)) == rounded(closing.amount)
+            is_unusual = is_exact and bool(opening.label and closing.label)
+            if is_exact or not _is_payout(closing):
+                yield _Match(closing, is_unusual)
+            if self._total or opening.label:  # Otherwise the last row empties the account.
+                yield _Match(opening, is_unusual)
+
+    def _with_stated(
+        self, row: AmountRow, payments: Decimal, stated_row: int, stated: Decimal
+    ) -> Iterator[_Match]:
+        if not _connects(row.amount, payments, stated):
+            return
+        other_end = max(self._ends, key=lambda end: abs(end.row - row.row))
+        if _same_size(self._total, stated):
+            # Every row satisfies this equation, so only the far end can be the other balance.
+            is_far = abs(stated_row - other_end.row) < abs(stated_row - row.row)
+            is_closing_title = stated_row < self._header_row and stated == self._total
+            if row.day > other_end.day if is_closing_title else not is_far:
+                return
+        if row.day < other_end.day:
+            yield _Match(row)
+        elif rounded(EXACT.add(stated, payments)) == rounded(row.amount):
+            yield _Match(row, is_unusual=True)
+        elif not _is_payout(row):
+            yield _Match(row)
+
+    def _are_periodic(self) -> bool:
+        """Return whether all labeled rows differ by the rows between them, as daily balances do."""
+        steps = [
+            (EXACT.subtract(later.amount, earlier.amount), EXACT.subtract(after, before))
+            for (earlier, before), (later, after) in pairwise(self._labeled.items())
+        ]
+        return sum(bool(payments) for _, payments in steps) >= _MIN_STEPS and any(
+            all(rounded(change) == rounded(payments * sign) for change, payments in steps)
+            for sign in (1, -1)
         )
-        if not has_evidence or not _connects(oldest.amount, between, newest.amount):
-            return found
-        if not total and _is_payment(newest):  # A payout empties an account.
-            return [*found, oldest] if _label(oldest, None) else found
-        return found if newest.is_kept else [*found, oldest, newest]
-
-    def _leads_to(self, line: Line, other_end: Line, row: int, stated: Decimal) -> bool:
-        """Return whether the other rows connect an end with the balance of a skipped row."""
-        if not _same_size(self._total, stated):
-            return _connects(line.amount, EXACT.subtract(self._total, line.amount), stated)
-        # Every row fits this equation, and the account may simply start or end empty.
-        is_opposite = abs(row - other_end.row) < abs(row - line.row)
-        is_opening = stated == self._total and line.day < other_end.day
-        return (is_opposite or is_opening) and not _is_payment(line)
 
 
-def _has_both_balances(stated: Sequence[tuple[int, Decimal]], total: Decimal) -> bool:
-    """Return whether a total leads from the number in one row to the number in another."""
-    pairs = combinations(stated, 2)
-    return bool(total) and any(
-        row != other_row and _connects(start, total, end)
-        for (row, start), (other_row, end) in pairs
-    )
-
-
-def _by_balance(oldest: Line, newest: Line, period: Period) -> list[Line]:
-    """Return the ends whose amounts equal the running balance of the adjacent rows."""
-    found = []
-    if _opens_account(oldest, period) and not _is_payment(oldest):
-        found.append(oldest)
-    before = EXACT.subtract(period.closing, newest.amount)
-    if not newest.has_balance and _same_size(before, newest.amount):
-        found.append(newest)
-    return found
-
-
-def _opens_account(line: Line, period: Period) -> bool:
-    """Return whether the balance after a row is the row's amount, if the row is the oldest."""
-    return _same_size(EXACT.add(period.opening, line.amount), line.amount)
+def _is_payout(row: AmountRow) -> bool:
+    return not row.label and _PAYOUT.search(row.text) is not None
 
 
 def _connects(start: Decimal, change: Decimal, end: Decimal) -> bool:
-    return any(_same_size(EXACT.add(one, change), end) for one in (start, start.copy_negate()))
+    """Return whether start + change = end. A debt can have either sign, so both signs count."""
+    return any(_same_size(EXACT.add(value, change), end) for value in (start, start.copy_negate()))
 
 
 def _same_size(first: Decimal, second: Decimal) -> bool:
     return rounded(first.copy_abs()) == rounded(second.copy_abs())
 
 
-def _label(line: Line, neighbor: Line | None) -> str | None:
-    """Return a cell that mentions a balance. A cell that the adjacent row repeats is no label."""
-    repeated = neighbor.texts if neighbor else ()
-    own = (text for text in line.texts if text not in repeated and not mentions_payment(text))
-    return next(filter(mentions_balance, own), None)
+def _cause(row: AmountRow, following: set[AmountRow]) -> str:
+    causes = [f"{row.text.strip()[:_SHOWN_CHARACTERS]!r} mentions a balance"] if row.label else []
+    if row in following:
+        causes.append("the amount follows from the other rows")
+    return f"{' and '.join(causes)}, so the row may be a balance"
 
 
-def _is_payment(line: Line) -> bool:
-    return any(map(mentions_payment, line.texts))
+def _warning(rows: list[AmountRow], following: set[AmountRow]) -> RowFinding:
+    """Return one warning for rows with the same cause. It quotes the strongest label."""
+    rows = sorted(rows, key=lambda row: -row.label)
+    first, *others = rows
+    text = _cause(first, following)
+    if others:
+        more = " and more" if len(others) > _SHOWN_ROWS else ""
+        text += f". Other rows mention a balance too: {_row_list(others[:_SHOWN_ROWS])}{more}"
+    advice = (
+        f"If it is a balance, pass `--skip-rows {first.row}`, after an `--undo` if the file is "
+        "already imported. `--keep-rows` removes this warning"
+    )
+    return RowFinding(first.row, f"{text}. {advice}", is_question=False)
 
 
-def _mention_text(label: str) -> str:
-    return f"{label.strip()[:_SHOWN_CHARACTERS]!r} mentions a balance"
-
-
-def _doubt(row: int, cause: str, *, is_question: bool) -> Doubt:
-    advice = f"Pass `--skip-rows {row}`, or `--keep-rows {row}` if the row is a transaction"
-    return Doubt(row, f"{cause}, so the row may be a balance. {advice}", is_question)
+def _row_list(rows: Iterable[AmountRow]) -> str:
+    return ",".join(str(row.row) for row in sorted(rows))

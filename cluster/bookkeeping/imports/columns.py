@@ -130,14 +130,10 @@ class Columns:
         assigned = {at for role, at in self.roles.items() if role != "id_from"} | self._ignored
         return [at for at in range(len(self.names)) if at not in assigned]
 
-    def varying(self) -> list[int]:
-        """Return all columns but those that repeat one value in three or more first rows."""
-        return [
-            at
-            for at in range(len(self.names))
-            if len(self._cells(at)) < max(len(self._sample), _MIN_CONSTANT_ROWS)
-            or len(set(self._cells(at))) > 1
-        ]
+    def is_constant(self, at: int) -> bool:
+        """Return whether the first rows, three or more, all have the same value in a column."""
+        values = {cells[at] for cells in self._sample}
+        return len(self._sample) >= _MIN_CONSTANT_ROWS and len(values) == 1 and "" not in values
 
     def date_candidates(self) -> list[int]:
         """Return the unassigned columns that contain dates."""
@@ -277,10 +273,12 @@ class Columns:
         else:
             complete = [at for at in coded if 2 * len(self._cells(at)) > len(self._sample)]
             is_single = len(coded) == 1 and len(set(self._cells(coded[0]))) == 1
-            complete = [at for at in complete if not self.currencies.is_converted(at)]
             if self._options.moves_money and is_single and complete and not (named or foreign):
                 self._assign("currency", complete)
-            explained = {*self.currencies.own, *self.currencies.original}
+            # A single code in every row can also be the currency that the amounts convert to.
+            explained = {*self.currencies.amount_roles} | {
+                at for at in self.currencies.originals if len({row[at] for row in self._sample}) > 1
+            }
             candidates = [*named, *(coded if named else complete)]
             self._ask("currency", [at for at in candidates if at not in explained])
             self._assign("currency", self._named("currency"))  # Later rows may have values.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import csv
 from contextlib import suppress
 from itertools import islice
@@ -9,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.header import HEADER_SEARCH_ROWS, find_header
-from bitnexus.cluster.bookkeeping.imports.rows import DELIMITERS, MAX_COLUMNS
+from bitnexus.cluster.bookkeeping.imports.rows import DELIMITERS, MAX_COLUMNS, ShiftJisCell
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -23,6 +24,16 @@ MAX_ROW_CHARACTERS: Final = 128 * 1024
 
 def csv_rows(chunks: Callable[[], Iterator[bytes]], options: FileOptions) -> RowSource:
     """Return the rows of the UTF-8 text that `chunks` yields."""
+    rows = _delimited_rows(chunks, options)
+    if not codecs.lookup(options.encoding or "utf-8").name.startswith(("cp932", "shift_jis")):
+        return rows
+    return lambda: (
+        (row, [ShiftJisCell(cell) if "\\" in cell else cell for cell in cells])
+        for row, cells in rows()
+    )
+
+
+def _delimited_rows(chunks: Callable[[], Iterator[bytes]], options: FileOptions) -> RowSource:
     first = next(chunks(), b"").decode()
     lines = list(islice(_lines([first.encode()]), HEADER_SEARCH_ROWS))
     hint = lines[0].strip("\r\n") if lines else ""

@@ -8,13 +8,16 @@ a difference causes only a warning.
 from __future__ import annotations
 
 import re
-from itertools import product
+from itertools import pairwise, product
+from string import digits
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.cluster.bookkeeping.imports.amounts import SHARED_SYMBOLS, currency_code, split_amount
 from bitnexus.cluster.bookkeeping.imports.arithmetic import number
-from bitnexus.cluster.bookkeeping.imports.header import is_money, split_unit, usual_role
+from bitnexus.cluster.bookkeeping.imports.errors import RowFinding
+from bitnexus.cluster.bookkeeping.imports.header import split_unit, usual_role
 from bitnexus.cluster.bookkeeping.imports.names import CREDIT_WORDS, DEBIT_WORDS, USUAL_NAMES, fold
+from bitnexus.consensus.currencies import DECIMALS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -30,8 +33,10 @@ _AMOUNT_WORD: Final = re.compile(
 _ORIGINAL: Final = re.compile(
     r"orig|foreign|purchase|fremd|ursprung|etrang|extranj|ester[ao]|vreemd|oorspr"
 )
+_NUMERIC_CODE: Final = re.compile(r" *[0-9]{3} *")
+_NAME_PART: Final = re.compile(r"[^\s_()\[\],:;]+")
 _ROLE_WORDS: Final = {
-    "amount": {*USUAL_NAMES["amount"]},
+    "amount": set[str](),
     "debit": {*USUAL_NAMES["debit"], *DEBIT_WORDS},
     "credit": {*USUAL_NAMES["credit"], *CREDIT_WORDS},
     "fee": {*USUAL_NAMES["fee"]},
@@ -40,6 +45,7 @@ _SIDES: Final = ("debit", "credit")
 _MAX_SUMMARY_ROWS: Final = 2
 """An opening and a closing row can have an amount without a currency."""
 _SHOWN_CHARACTERS: Final = 20
+_SHOWN_CODES: Final = 5
 
 
 class StatedCurrency(NamedTuple):
@@ -52,6 +58,7 @@ class StatedCurrency(NamedTuple):
     is_certain: bool
     can_be_ignored: bool = False
     """Whether `--ignore-columns` can name the source."""
+    is_fee: bool = False
 
     def contradicts(self, booked: str) -> bool:
         """Return whether the amount would be booked in another currency."""
@@ -59,19 +66,29 @@ class StatedCurrency(NamedTuple):
             return not re.fullmatch(SHARED_SYMBOLS[self.code], booked)
         return self.code != booked
 
-    def describe(self, booked: str) -> str:
-        """Return the contradiction and the options that resolve it."""
-        text = f"{self.source} gives the currency {self.code}, but the row is read as {booked}. "
-        if self.is_certain:
-            text += (
-                f"Import it into an account in {self.code}, or omit it with `--currency ={booked} "
-                f"--where currency={booked}` or `--skip-rows ROWS`"
-            )
-        else:
+    def finding(self, row: int, booked: str | None, other_codes: list[str]) -> RowFinding:
+        """Return the contradiction with a currency, or with a new account, and its remedies."""
+        codes = " and ".join([self.code, *other_codes][:_SHOWN_CODES])
+        text = f"{self.source} gives the currency {codes}"
+        if booked is None:
+            text += f". Pass `--currency ={self.code}` to open the accounts in that currency"
+            return RowFinding(row, text, is_question=not self.is_fee)
+        text += f", but the row is read as {booked}. "
+        # An asset such as USDC can be stated in the currency that it is pegged to.
+        is_question = self.is_certain and booked in DECIMALS
+        if not is_question:
             text += "Check the currency of such rows"
+        elif self.is_fee:
+            text += "Convert the fees in the file, or omit their rows with `--skip-rows ROWS`"
+        else:
+            text += (
+                f"Omit such rows with `--currency ={booked} --where currency={booked}`, or import "
+                f"them into an account in {self.code} with `--currency ={self.code} --where "
+                f"currency={self.code}`"
+            )
         if self.can_be_ignored:
             text += f". If the amounts are in {booked}, add the column to `--ignore-columns`"
-        return text
+        return RowFinding(row, text, is_question)
 
 
 class CurrencyColumns:
@@ -85,103 +102,147 @@ class CurrencyColumns:
         sample: Sequence[list[str]],
     ) -> None:
         """`sample` has the first rows of the table."""
-        self._names, self._sample = names, sample
+        self._names = names
+        self._sample = sample
         self._amounts = {role: roles[role] for role in _ROLE_WORDS if role in roles}
-        self._units = {role: split_unit(names[at])[1] for role, at in self._amounts.items()}
-        self._other_amounts = {
-            at
-            for at in set(range(len(names))) - set(roles.values())
-            if usual_role(names[at]) not in {"fee", "balance"} and self._is_mostly(at, split_amount)
-        }
+        self._units = {role: self._unit(at) for role, at in self._amounts.items()}
+        self._named = {at for at, name in enumerate(names) if _stem(name) is not None}
+        """The columns with a word for a currency in their names."""
+        self._other_amounts = [
+            at for at in range(len(names)) if at not in roles.values() and self._has_amounts(at)
+        ]
+        self._is_certain = True
         free = [at for at in range(len(names)) if at in unassigned or at == roles.get("currency")]
-        self.own = {
+        self.amount_roles = {
             at: role for at, role in product(free, self._amounts) if self._is_named(at, role)
         }
-        """The role, such as `debit`, of the amounts whose currency a column has."""
-        coded = [at for at in free if not self._cells(at) or self._is_mostly(at, _code)]
-        self.original = {at for at in coded if at not in self.own and self._is_original(at)}
-        """The columns whose names show that they belong to an amount that is not booked."""
-        others = [at for at in coded if at not in self.original]
-        if not self.is_split:
-            self.own = self._pair(others) | self.own
-        self._doubtful = [
-            at for at in others if at not in self.own and not self._is_beside_other(at)
+        """For each column that has the currency of a booked amount, that amount's role."""
+        coded = [at for at in free if not self._cells(at) or self._is_mostly(at, self._reader(at))]
+        self.originals = {
+            at: others
+            for at in coded
+            if at not in self.amount_roles
+            if (others := [other for other in self._other_amounts if self._is_original(at, other)])
+        }
+        """For each column with the currency before a conversion, the columns of its amounts."""
+        if sum(role != "fee" for role in self.amount_roles.values()) < len(_SIDES):
+            pair = self._pair([at for at in coded if at not in self.originals])
+            self.amount_roles = pair | self.amount_roles
+        has_unit = any(
+            unit and unit.is_certain for role, unit in self._units.items() if role != "fee"
+        )
+        self._unexplained = [
+            at
+            for at in coded
+            if at not in self.amount_roles and at != roles.get("currency")
+            if not has_unit or usual_role(names[at]) == "currency"
         ]
-        if any(unit for role, unit in self._units.items() if role != "fee"):
-            self._doubtful = []  # A name such as `Amount (EUR)` decides.
 
     @property
-    def is_split(self) -> bool:
-        """Whether the debits and the credits each have a column of currencies."""
-        return sum(role != "fee" for role in self.own.values()) > 1
+    def is_per_amount(self) -> bool:
+        """Whether the currency of a row is in a column of its amount, or in that amount's name."""
+        units = {self._units[role] for role in _SIDES if self._units.get(role)}
+        has_column = any(role != "fee" for role in self.amount_roles.values())
+        return has_column or len({unit.code for unit in units if unit}) > 1
 
-    def is_converted(self, at: int) -> bool:
-        """Return whether a column belongs to original amounts that differ from the booked ones."""
-        booked = self._amounts.values()
-        return at in self.original and any(
-            _size(cells[other]) not in {None, *(_size(cells[one]) for one in booked)}
-            for other, cells in product(self._other_amounts & {at - 1, at + 1}, self._sample)
-            if is_money(cells[other])
-        )
+    def weigh_balance(self, confirmed: Sequence[list[str]]) -> None:
+        """Only warn if the currencies differ among the rows that one running balance confirms."""
+        if len({tuple(self.codes(cells)) for cells in confirmed} - {()}) > 1:
+            self._is_certain = False
 
-    def dismiss_varying(self, rows: Sequence[list[str]]) -> None:
-        """Stop reading the columns that differ among rows which one running balance confirms."""
-        if len({tuple(self.codes(cells)) for cells in rows}) > 1:
-            self.own = {}
-        self._doubtful = [at for at in self._doubtful if len({one[at] for one in rows}) <= 1]
+    def unknown_mix(self, rows: Sequence[list[str]]) -> tuple[int, list[str]] | None:
+        """Return a column of booked currencies that has several values, including unknown text."""
+        for at, role in self.amount_roles.items():
+            texts = (cells[at].strip(" -") for cells in rows if _size(cells[self._amounts[role]]))
+            values = sorted({_code(text) or text.upper() for text in texts} - {""})
+            if len(values) > 1 and not all(map(_code, values)):
+                return at, values
+        return None
 
     def codes(self, cells: list[str]) -> list[str]:
         """Return the different currencies that a row certainly states for its amount."""
-        stated = (one for role in self._amounts if role != "fee" for one in self._of(role, cells))
-        return list(dict.fromkeys(one.code for one in stated if one.is_certain))
+        stated = (found for role in self._amounts for found in self._stated_for(role, cells))
+        codes = (found.code for found in stated if found.is_certain and not found.is_fee)
+        return list(dict.fromkeys(codes))
 
     def stated(self, cells: list[str]) -> Iterator[StatedCurrency]:
         """Yield the currencies that a row states or may state for its amount and its fee."""
         for role in self._amounts:
-            yield from self._of(role, cells)
-        for at in self._doubtful:
-            is_word = cells[at].istitle() and _stem(self._names[at]) is None  # such as `Bob`
-            if (code := currency_code(cells[at])) and not is_word:
+            yield from self._stated_for(role, cells)
+        for at in self._unexplained:
+            if at in self._named:
+                code = _code_or_number(cells[at])
+            else:  # `Bob` is a name, not the boliviano.
+                code = None if cells[at].istitle() else currency_code(cells[at])
+            if code and not any(
+                self._differs(other, cells) for other in self.originals.get(at, ())
+            ):
                 yield StatedCurrency(code, self._source(at), is_certain=False, can_be_ignored=True)
 
-    def _of(self, role: str, cells: list[str]) -> Iterator[StatedCurrency]:
+    def _stated_for(self, role: str, cells: list[str]) -> Iterator[StatedCurrency]:
         amount_at = self._amounts[role]
         written = split_amount(cells[amount_at])
         if written is None or written.is_zero:
             return
+        is_fee = role == "fee"
         is_code = written.symbol not in {"", *SHARED_SYMBOLS}
         if written.symbol:
-            yield StatedCurrency(written.symbol, self._source(amount_at), is_code)
-        if unit := self._units[role]:
-            if not is_code:  # A cell is more specific than the name of its column.
-                yield StatedCurrency(unit, self._source(amount_at), is_certain=True)
-            return
-        for at, own_role in self.own.items():
-            if own_role == role and (text := cells[at].strip(" -")):
-                code = _code(text) or text.upper()[:_SHOWN_CHARACTERS]
-                is_certain = currency_code(text) is not None
-                yield StatedCurrency(code, self._source(at), is_certain, can_be_ignored=True)
+            yield StatedCurrency(written.symbol, self._source(amount_at), is_code, is_fee=is_fee)
+        unit = self._units[role]
+        if unit and not is_code:  # A cell is more specific than the name of its column.
+            yield unit._replace(is_fee=True) if is_fee else unit
+        decides = self._is_certain and not (unit and unit.is_certain)
+        for at, amount_role in self.amount_roles.items():
+            if amount_role == role and (text := cells[at].strip(" -")):
+                yield StatedCurrency(
+                    _code(text) or text.upper()[:_SHOWN_CHARACTERS],
+                    self._source(at),
+                    is_certain=decides and currency_code(text) is not None,
+                    can_be_ignored=True,
+                    is_fee=is_fee,
+                )
+
+    def _unit(self, at: int) -> StatedCurrency | None:
+        """Return the currency in a column's name. In `TOP UP`, the code is only a word."""
+        unit = split_unit(self._names[at])[1]
+        parts = (part for part in _NAME_PART.findall(self._names[at]) if part == part.upper())
+        code = unit or next(filter(None, map(_code, parts)), None)
+        return StatedCurrency(code, self._source(at), is_certain=bool(unit)) if code else None
+
+    def _has_amounts(self, at: int) -> bool:
+        if at in self._named and self._is_mostly(at, _NUMERIC_CODE.fullmatch):
+            return False
+        role = usual_role(self._names[at])
+        return role not in {"fee", "balance"} and self._is_mostly(at, split_amount)
+
+    def _reader(self, at: int) -> Callable[[str], str | None]:
+        return _code_or_number if at in self._named else _code
 
     def _is_named(self, at: int, role: str) -> bool:
         """Return whether a column is named after an amount, as `Debit currency` is."""
         if not (stem := _stem(self._names[at])) or at in self._other_amounts:
             return False
-        name = fold(self._names[self._amounts[role]])
-        words = {name, _AMOUNT_WORD.sub("", name)}
-        if role != "amount" or name in _ROLE_WORDS[role]:
-            words |= _ROLE_WORDS[role] - self._other_stems()
+        taken = {word for other in self._other_amounts for word in self._name_stems(other)}
+        words = self._name_stems(self._amounts[role]) | (_ROLE_WORDS[role] - taken)
         return not words.isdisjoint({stem, stem.removesuffix("s")})  # as in `Belastungswährung`
 
-    def _is_original(self, at: int) -> bool:
-        if _ORIGINAL.search(fold(self._names[at])):
-            booked = (fold(self._names[one]) for one in self._amounts.values())
-            return not any(map(_ORIGINAL.search, booked))
-        return _stem(self._names[at]) in self._other_stems() - {""}
+    def _is_original(self, at: int, other: int) -> bool:
+        """Return whether a column is named after another amount, which differs in some row."""
+        prefix = re.split("debit|credit", fold(self._names[other]))[0]  # as in `Gross Debit`
+        is_named = _stem(self._names[at]) in {prefix, *self._name_stems(other)} - {""} or all(
+            _ORIGINAL.search(fold(self._names[column])) for column in (at, other)
+        )
+        return is_named and any(self._differs(other, cells) for cells in self._sample)
 
-    def _other_stems(self) -> set[str]:
-        """Return the names of the amounts without a role, with and without the word `amount`."""
-        names = {fold(self._names[at]) for at in self._other_amounts}
-        return names | {_AMOUNT_WORD.sub("", name) for name in names}
+    def _differs(self, other: int, cells: list[str]) -> bool:
+        """Return whether a row has an amount in a column, and books another amount."""
+        size = _size(cells[other])
+        return bool(size) and all(size != _size(cells[at]) for at in self._amounts.values())
+
+    def _name_stems(self, at: int) -> set[str]:
+        """Return the name of a column of amounts, with and without the word `amount`."""
+        name = fold(split_unit(self._names[at])[0])
+        return {name, _AMOUNT_WORD.sub("", name)}
 
     def _pair(self, candidates: list[int]) -> dict[int, str]:
         """Find the currencies of the debits and of the credits by their places or their gaps."""
@@ -196,7 +257,10 @@ class CurrencyColumns:
         for step in (1, -1):
             pair = {self._amounts[role] + step: role for role in _SIDES}
             if all(at in candidates and self._covers(at, role) for at, role in pair.items()):
-                return pair
+                # Unlike `Ccy` and `Ccy (2)`, `Card currency` and `Account currency` are no pair.
+                names = {fold(self._names[at]).rstrip(digits) for at in pair}
+                if len(names) == 1:
+                    return pair
         found = {
             at: role
             for (role, other), at in product((_SIDES, _SIDES[::-1]), candidates)
@@ -207,14 +271,8 @@ class CurrencyColumns:
     def _covers(self, at: int, role: str) -> bool:
         """Return whether a column has a currency for nearly all amounts of a role."""
         rows = [cells for cells in self._sample if _size(cells[self._amounts[role]])]
-        filled = sum(bool(_code(cells[at])) for cells in rows)
+        filled = sum(bool(self._reader(at)(cells[at])) for cells in rows)
         return len(rows) - filled <= min(filled, _MAX_SUMMARY_ROWS)
-
-    def _is_beside_other(self, at: int) -> bool:
-        """Return whether a column is next to another amount, and does not follow the booked one."""
-        others = self._other_amounts & {at - 1, at + 1}
-        has_money = any(self._is_mostly(one, is_money) for one in others)
-        return has_money and at - 1 not in self._amounts.values()
 
     def _is_mostly(self, at: int, test: Callable[[str], object]) -> bool:
         cells = self._cells(at)
@@ -229,10 +287,12 @@ class CurrencyColumns:
 
 
 def title_currency(cells: list[str]) -> str | None:
-    """Return the code in a row above the table, such as `Currency: USD`."""
-    parts = [part.strip() for cell in cells for part in cell.split(":") if part.strip()]
-    is_named = len(parts) > 1 and usual_role(parts[0]) == "currency"
-    return currency_code(parts[1]) if is_named else None
+    """Return the code in a row above the table, such as `Currency: USD` or `Amounts in USD`."""
+    parts: list[str] = _NAME_PART.findall(" ".join(cells))
+    for word, code in pairwise(parts):
+        if code in DECIMALS and (word == "in" or _stem(word) is not None):
+            return code
+    return None
 
 
 def _stem(name: str) -> str | None:
@@ -244,6 +304,11 @@ def _stem(name: str) -> str | None:
 def _code(cell: str) -> str | None:
     symbol = cell.strip().upper().removesuffix(".")
     return currency_code(cell) or (symbol if symbol in SHARED_SYMBOLS else None)
+
+
+def _code_or_number(cell: str) -> str | None:
+    """Also accept the numbers of ISO 4217, such as 840. They are reported as unknown text."""
+    return cell.strip() if _NUMERIC_CODE.fullmatch(cell) else _code(cell)
 
 
 def _size(cell: str) -> Decimal | None:

@@ -1,4 +1,4 @@
-"""The errors that reading a table can raise, and the doubts that it can report."""
+"""The errors that reading a table can raise, and the findings that it can report."""
 
 from typing import NamedTuple
 
@@ -20,11 +20,11 @@ class QuestionError(TableError):
         """One possible answer, as options. It is used only to find the remaining questions."""
 
 
-class Doubt(NamedTuple):
+class RowFinding(NamedTuple):
     """A valid row that may be misread."""
 
     row: int
     text: str
     """The cause, and the options that decide the row."""
     is_question: bool
-    """Whether the doubt stops an import. Otherwise it is a warning."""
+    """Whether the finding stops an import. Otherwise it is a warning."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.bookkeeping.imports import arithmetic
 from bitnexus.cluster.bookkeeping.imports.amounts import currency_code, split_amount
+from bitnexus.cluster.bookkeeping.imports.balance_rows import MIN_SUMMED_ROWS
 from bitnexus.cluster.bookkeeping.imports.balances import BalanceCheck, exact_sum, rounded
 from bitnexus.cluster.bookkeeping.imports.columns import AMOUNT_ROLES
 from bitnexus.cluster.bookkeeping.imports.dates import DateColumn, split_date
@@ -48,8 +49,6 @@ if TYPE_CHECKING:
     from bitnexus.cluster.bookkeeping.imports.rows import Row
     from bitnexus.node.protocol.amounts import Amount
 
-MIN_SUMMED_ROWS: Final = 3
-"""The fewest rows that a total can sum. With fewer, a match is often chance, as in 10, 20, 30."""
 _HEAD_ROWS: Final = 1_000
 _FEW_VALUES: Final = 20
 _SHOWN: Final = 8
@@ -140,6 +139,7 @@ class Review:
             at: [arithmetic.number(cells[at], money.mark) for cells in self._rows]
             for at in columns.unassigned()
             if self._is_numeric(at) and at != columns.roles.get("id_from")
+            if at not in columns.currencies.amount_roles
         }
         dated = [
             at for at in columns.date_candidates() if 2 * len(self._cells(at)) >= len(self._rows)
@@ -164,7 +164,7 @@ class Review:
     def _currencies(self) -> set[str | None]:
         """Return the currencies of the rows. One running balance cannot have several."""
         stated = self._columns.currencies
-        stated.dismiss_varying([self._rows[row] for row in self._checked if self._values[row]])
+        stated.weigh_balance([self._rows[row] for row in self._checked if self._values[row]])
         found: set[str | None] = set()
         for cells, amount in zip(self._rows, self._amounts, strict=True):
             if len(codes := stated.codes(cells)) <= 1:  # `--where` cannot divide a row.
@@ -192,6 +192,7 @@ class Review:
         self._review_amounts()
         self._review_dates()
         self._review_currency()
+        self._review_stated_currencies()
         self._review_edges()
 
     def _find_balance(self) -> None:
@@ -601,7 +602,6 @@ class Review:
                 and ((side == at and amount.currency) or self._columns.usual[at] != "fee")
                 and (
                     amount.currency
-                    or side in self._columns.currencies.original
                     or len(self._cells(side)) < len(self._rows)
                     or len(self._distinct(side)) > 1
                 )
@@ -651,6 +651,29 @@ class Review:
         stated = list(filter(None, days))[:: self._check.direction or 1]
         return all(earlier <= later for earlier, later in pairwise(stated))
 
+    def _review_stated_currencies(self) -> None:
+        columns = self._columns
+        if not self._checked and (mix := columns.currencies.unknown_mix(self._rows)):
+            self._ask(
+                f"Column {columns.names[mix[0]]!r} has several currencies: {_quoted(mix[1])}. "
+                "Replace them with codes such as USD, omit the foreign rows with `--skip-rows "
+                "ROWS`, or add the column to `--ignore-columns` if they are the same currency."
+            )
+        is_selected = any(text.startswith("currency=") for text in self._options.where or ())
+        if is_selected and columns.currencies.is_per_amount and "currency" in columns.constants:
+            rows = zip(self._rows, self._values, strict=True)
+            if not all(columns.currencies.codes(cells) for cells, value in rows if value):
+                self.warnings.append(
+                    "Some rows state no currency code, so they are read as "
+                    f"{columns.constants['currency']}. Omit any foreign rows with `--skip-rows`."
+                )
+        at = columns.roles.get("currency")
+        if self._options.currency is None and at in columns.currencies.originals:
+            self.warnings.append(
+                f"The amounts are read in the currency of column {columns.name('currency')!r}, "
+                "which may be the currency before a conversion. If so, pass `--currency =CODE`."
+            )
+
     def _review_currency(self) -> None:
         columns = self._columns
         if self._options.currency is None or "currency" not in columns.constants:
@@ -670,7 +693,7 @@ class Review:
             if columns.usual[at] == "currency"
             or (self._is_mostly(at, currency_code) and len(self._cells(at)) == len(self._rows))
         }
-        for at in {*columns.currencies.own, *columns.currencies.original}:
+        for at in {*columns.currencies.amount_roles, *columns.currencies.originals}:
             if found.get(at) != {code}:  # The second pass compares each amount with its own column.
                 found.pop(at, None)
         for at, codes in found.items() if {code} not in found.values() else ():

@@ -1,6 +1,6 @@
 """The rows that the CSV reader and the workbook reader produce.
 
-Every cell is text. Subclasses of `str` keep the type of a workbook cell.
+Every cell is text. Subclasses of `str` keep the type of a workbook cell, or the encoding.
 """
 
 from collections.abc import Callable, Iterator
@@ -34,6 +34,15 @@ class CurrencyCell(NumberCell):
 
     __slots__ = ("symbol",)
     symbol: str
+
+
+class ShiftJisCell(str):
+    """A cell with the byte 0x5C, which is the yen sign in Shift JIS but decodes to a backslash.
+
+    The text keeps the backslash, because ids are derived from it.
+    """
+
+    __slots__ = ()
 
 
 class ErrorCell(str):

@@ -37,22 +37,24 @@ class RowFilter:
         """Raises TableError if a condition names no column."""
         self._columns, self._options = columns, options
         self._wanted: dict[int | None, set[str]] = {}
+        self._currency_keys: set[int | None] = set()
+        """The keys of `_wanted` for which the currency of a row's amount takes precedence."""
         for condition in options.where or ():
             name, sign, value = condition.partition("=")
             if not sign:
                 raise TableError(f"--where {condition}: expected COLUMN=VALUE")
             is_role = name == "currency" and name not in map(typed_name, columns.names)
-            if name == "currency" and columns.currencies.is_split:
-                at = None  # No single column has the currencies of all rows.
-            else:
-                at = columns.roles.get(name) if is_role else columns.find("where", name)
+            at = columns.roles.get(name) if is_role else columns.find("where", name)
+            if name == "currency" and columns.currencies.is_per_amount:
+                self._currency_keys.add(at)
             self._wanted.setdefault(at, set()).add(_comparable(value))
 
     def rejected_values(self, cells: list[str]) -> list[str]:
         """Return the values of a row that fail their conditions."""
         rejected = []
         for at, wanted in self._wanted.items():
-            values = self._values(at, cells)
+            codes = self._columns.currencies.codes(cells) if at in self._currency_keys else []
+            values = codes or [self._value(at, cells)]
             if wanted.isdisjoint(map(_comparable, values)):
                 rejected.append(values[0])
         return rejected
@@ -72,15 +74,9 @@ class RowFilter:
         """
         columns, options = self._columns, self._options
         if columns.is_statement and options.moves_money and len(currencies - {None}) > 1:
-            at = None if columns.currencies.is_split else columns.roles.get("currency")
-            advice = "".join(
-                f" If column {columns.names[one]!r} has the original currencies of converted "
-                "amounts, add it to `--ignore-columns`."
-                for one, role in columns.currencies.own.items()
-                if role != "fee" and one in columns.unassigned()
-                if len({self._value(one, cells) for _, cells in rows} - {""}) > 1
-            )
-            return self._choice("currencies", at, rows, advice)
+            if columns.currencies.is_per_amount:
+                return self._currency_choice(sorted(filter(None, currencies)), rows)
+            return self._choice("currencies", columns.roles.get("currency"), rows, "")
         if is_confirmed:
             return None
         if columns.is_statement and (at := self._account_column(rows, outgoing)) is not None:
@@ -124,10 +120,28 @@ class RowFilter:
         is_mixed = (all(parties) or len(paying) > 1) and not set.intersection(*parties)
         return sources[0] if is_mixed and sources[0] in self._columns.unassigned() else None
 
-    def _choice(self, noun: str, at: int | None, rows: Iterable[Row], advice: str) -> QuestionError:
-        values = dict.fromkeys(
-            filter(None, (v for _, cells in rows for v in self._values(at, cells)))
+    def _currency_choice(self, codes: list[str], rows: list[Row]) -> QuestionError:
+        """Ask for a currency. `--where` alone would not give a new account its currency."""
+        columns = self._columns
+        choices = (
+            f"`--currency ={code} --where currency={code}`" for code in codes[:_SHOWN_VALUES]
         )
+        advice = "".join(
+            f" If column {columns.names[at]!r} has the original currencies of converted amounts, "
+            "add it to `--ignore-columns`."
+            for at, role in columns.currencies.amount_roles.items()
+            if role != "fee" and at in columns.unassigned()
+            if len({self._value(at, cells) for _, cells in rows} - {""}) > 1
+        )
+        return QuestionError(
+            "The file has rows of several currencies. Select the rows of this account with "
+            f"{' or '.join(choices)}.{advice}",
+            currency=f"={codes[0]}",
+            where=tuple(dict.fromkeys([*(self._options.where or ()), f"currency={codes[0]}"])),
+        )
+
+    def _choice(self, noun: str, at: int | None, rows: Iterable[Row], advice: str) -> QuestionError:
+        values = dict.fromkeys(filter(None, (self._value(at, cells) for _, cells in rows)))
         conditions = [f"{self._name(at)}={value}" for value in values]
         choices = (f"`--where {shlex.quote(one[:200])}`" for one in conditions[:_SHOWN_VALUES])
         return QuestionError(
@@ -141,11 +155,6 @@ class RowFilter:
             return "currency"
         name = self._columns.names[at]
         return name if name.isprintable() and set(name).isdisjoint("=,") else str(at + 1)
-
-    def _values(self, at: int | None, cells: list[str]) -> list[str]:
-        """Return the value of a row, or both currencies of a row that has two amounts."""
-        codes = self._columns.currencies.codes(cells) if at is None else []
-        return codes or [self._value(at, cells)]
 
     def _value(self, at: int | None, cells: list[str]) -> str:
         if at is not None:

@@ -16,11 +16,12 @@ from uuid import UUID
 
 import msgspec
 
-from bitnexus.cluster.bookkeeping.imports.balance_labels import is_balance_label, mentions_balance
+from bitnexus.cluster.bookkeeping.imports.amounts import SHARED_SYMBOLS
+from bitnexus.cluster.bookkeeping.imports.balance_labels import Label, mentions_balance, rate_label
+from bitnexus.cluster.bookkeeping.imports.balance_rows import MIN_SUMMED_ROWS
 from bitnexus.cluster.bookkeeping.imports.balances import BalanceCheck, Period
 from bitnexus.cluster.bookkeeping.imports.columns import Columns
 from bitnexus.cluster.bookkeeping.imports.dates import DateColumn, split_date
-from bitnexus.cluster.bookkeeping.imports.doubts import RowDoubts
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, QuestionError, TableError
 from bitnexus.cluster.bookkeeping.imports.header import (
@@ -39,7 +40,8 @@ from bitnexus.cluster.bookkeeping.imports.names import (
     summary_labels,
 )
 from bitnexus.cluster.bookkeeping.imports.options import NO_COLUMN, FileOptions
-from bitnexus.cluster.bookkeeping.imports.review import MIN_SUMMED_ROWS, Evidence, Review
+from bitnexus.cluster.bookkeeping.imports.review import Evidence, Review
+from bitnexus.cluster.bookkeeping.imports.row_checks import RowChecks
 from bitnexus.cluster.bookkeeping.imports.rows import DELIMITERS, ErrorCell, HiddenRow
 from bitnexus.cluster.bookkeeping.imports.selection import (
     HIDDEN,
@@ -227,7 +229,7 @@ class Table:
         Raises:
             TableError: a value is ambiguous without another option.
         """
-        self._row_doubts = RowDoubts(self.columns, self._money)
+        self._row_checks = RowChecks(self.columns, self._money, self.header.row)
         yield from self._preamble()
         # A user column can name the account, or the counterparty of a single account.
         stated = self._stated_balances()
@@ -267,8 +269,10 @@ class Table:
             else:
                 yield record
         mismatches = [] if invalid else list(self._final_checks(by_currency, by_user))
-        yield from (one for one in self._questions() if one.line not in invalid)
-        yield from mismatches
+        for fault in [*self._questions(), *mismatches]:
+            if fault.line not in invalid:
+                invalid.add(fault.line)
+                yield fault
 
     def check_currencies(self, currency_of: Callable[[str], str | None]) -> list[str]:
         """Compare the currencies that `read` found with the accounts, and return the warnings.
@@ -276,40 +280,44 @@ class Table:
         Raises:
             TableError: a row would be booked in its account's currency, but states another.
         """
-        doubts = self._row_doubts.of_accounts(currency_of)
-        if questions := [f"row {one.row}: {one.text}." for one in doubts if one.is_question]:
-            raise TableError(questions[0])
-        return [f"row {one.row}: {one.text}." for one in doubts]
+        findings = self._row_checks.account_findings(currency_of)
+        if question := next((found for found in findings if found.is_question), None):
+            raise TableError(f"row {question.row}: {question.text}.")
+        return [f"row {found.row}: {found.text}." for found in findings]
 
     def _questions(self) -> Iterator[Fault]:
-        """Yield the doubts that stop an import, and add the others to the warnings."""
+        """Yield the findings that stop an import, and add the others to the warnings."""
         if self.options.is_undo:  # An undo must read the rows as an earlier version recorded them.
             return
         period = self.periods[0] if self.periods and self.is_confirmed else None
-        for one in self._row_doubts.of_file(period, self.direction):
-            if one.is_question and self.options.moves_money:
-                yield Fault(one.row, one.text)
+        findings = self._row_checks.balance_findings(period, self.direction)
+        for found in [*findings, *self._row_checks.currency_findings()]:
+            if found.is_question and self.options.moves_money and not self._is_own_format:
+                yield Fault(found.row, found.text)
             else:
-                self.warnings.append(f"row {one.row}: {one.text}.")
+                self.warnings.append(f"row {found.row}: {found.text}.")
 
     def _note_record(self, record: Record, cells: list[str]) -> None:
         if record.amount is None:
             return
-        self._row_doubts.add_currency(record.row, cells, record.user, record.amount.currency)
-        if self.columns.is_statement and not self._is_own_format:
+        self._row_checks.add_currency(record.row, cells, record.user, record.amount.currency)
+        if "user" in self.columns.constants:
             net = EXACT.subtract(record.amount.value, record.fee)
             is_kept = _contains(self._keep, record.row)
-            self._row_doubts.add_amount(record.row, cells, record.day, net, is_kept=is_kept)
+            self._row_checks.add_amount(record.row, cells, record.day, net, is_kept=is_kept)
 
     def _note_skipped(self, row: int, cells: list[str], reason: str) -> None:
-        is_named = reason in {_TOTAL_ROW, _TEXT_ROW} and any(map(mentions_balance, cells))
-        if self.columns.has_amount and (is_named or reason in {_BALANCE_ROW, _LISTED_ROW}):
+        if reason not in {_BALANCE_ROW, _LISTED_ROW, _TOTAL_ROW, _TEXT_ROW}:
+            return
+        is_unnamed = reason == _LISTED_ROW and not summary_labels(cells)  # `Total` is no balance.
+        is_balance = reason == _BALANCE_ROW or is_unnamed or any(map(mentions_balance, cells))
+        if self.columns.has_amount and is_balance:
             with suppress(CellError, TableError):  # The first transaction is invalid.
-                self._row_doubts.add_balance(row, cells, self._first_currency())
+                self._row_checks.add_balance(row, cells, self._first_currency())
 
     @property
     def _is_own_format(self) -> bool:
-        """Whether `reconcile --bank-only` wrote the table, which then has no summary rows."""
+        """Whether `reconcile --bank-only` wrote the table, whose rows cause no questions."""
         return tuple(self.header.cells) in {IMPORT_COLUMNS, BOOKING_COLUMNS}
 
     def _review(self) -> None:
@@ -401,7 +409,7 @@ class Table:
         """Return whether a row that is not skipped lacks a date, or has the label of a summary."""
         if self.is_dated and split_date(self.columns.value("date", cells)) is None:
             return True
-        is_labeled = row in self._labels or any(map(is_balance_label, cells))
+        is_labeled = row in self._labels or max(map(rate_label, cells)) >= Label.TERM
         return is_labeled and not _contains(self._keep, row)
 
     def _stated_balances(self) -> dict[int, Decimal]:
@@ -421,9 +429,11 @@ class Table:
         columns = self.columns
         self.warnings = list(self._review_warnings)
         if self._money.shared_symbols and "currency" not in columns.roles | columns.constants:
+            symbol = min(self._money.shared_symbols)
+            example = SHARED_SYMBOLS[symbol].partition("|")[0]
             self.warnings.append(
-                f"several currencies use the symbol {min(self._money.shared_symbols)}, so those "
-                "amounts have no currency. To set it, pass `--currency =USD` or another code."
+                f"several currencies use the symbol {symbol}, so those amounts have no currency. "
+                f"To set it, pass `--currency ={example}` or another code."
             )
         mismatch = by_currency.mismatch()
         self.periods = [] if mismatch else by_currency.periods()
@@ -461,7 +471,7 @@ class Table:
                 detail = f"this may be a transaction, but the header is in row {self.header.row}"
                 yield Fault(row, f"{detail}. Pass `--skip-rows {row}` or `--header-row N`")
             elif used_width(cells):
-                self._row_doubts.add_title(row, cells)
+                self._row_checks.add_title(row, cells)
                 self._note_skipped(row, self._padded(cells), _TEXT_ROW)
                 yield Skipped(row, _with_text("above the table", cells))
 
@@ -549,6 +559,7 @@ class Table:
         if row == self._last_row and summed >= MIN_SUMMED_ROWS:
             is_sum |= not self.columns.value("balance", cells).strip()
         if (label or is_sum) and not self._is_own_format:
+            label = label or next(filter(mentions_balance, cells), "")[:_SHOWN_CHARACTERS]
             cause = f"{label!r} may mark a summary" if label else "the amount looks like a total"
             raise CellError(
                 f"{cause}. Pass `--skip-rows {row}`, or `--keep-rows {row}` if the row is a "

@@ -420,11 +420,12 @@ class TransferImport(TableImport):
             detail = "opening an account below a floor of 0 needs the right `manage`"
             raise CommandError(f"{detail}. Pass `--floor 0`.", ExitCode.NOT_ALLOWED)
         misfits = ((row.line, self._accounts.misfit(row)) for row in self._rows())
-        if faults := [Fault(line, detail) for line, detail in misfits if detail]:
-            self._report.refuse(faults, ExitCode.INPUT)
-        with reading(self._report.file):
+        faults = [Fault(line, detail) for line, detail in misfits if detail]
+        with reading(self._report.file):  # This advice names the currency that the file states.
             for warning in self._table.check_currencies(self._accounts.currencies.get):
                 warn(warning)
+        if faults:
+            self._report.refuse(faults, ExitCode.INPUT)
         for name in self._accounts.missing:  # validate each account before the first is opened
             default = self._accounts.currencies.get(self._statement_of or "", NO_CURRENCY)
             open_operation(
@@ -526,7 +527,10 @@ class TransferImport(TableImport):
         name, periods, source = self._statement_of, self._table.periods, self._wanted.opening_from
         is_known = name is not None and (is_readable or name in self._accounts.missing)
         if source is not None and self.staging.count and not (is_known and periods):
-            detail = "--opening-from needs a bank statement with a running balance. Omit the option"
+            detail = (
+                "--opening-from needs a bank statement with a running balance. Omit the option, "
+                "and record any opening balance with `bitnexus transfer`"
+            )
             raise CommandError(f"{self._report.file}: {detail}", ExitCode.INPUT)
         if name is None or not is_known:
             return

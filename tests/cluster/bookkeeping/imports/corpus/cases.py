@@ -8,6 +8,7 @@ import random
 from collections import Counter
 from datetime import date, timedelta
 from decimal import Decimal
+from itertools import accumulate
 from typing import NamedTuple
 
 from tests.cluster.bookkeeping.imports import bank_files
@@ -228,12 +229,64 @@ def balance_rows(rng):
     return Case([step], "bank", _totals(opened + entries), "may be a balance")
 
 
+def balance_places(rng):
+    """A statement or a list whose balances are not only its first and its last row."""
+    layout = Layout.draw(rng, signs=rng.choice(_SIGNED), has_balance=False, has_title=False)
+    entries = draw_entries(rng, draw_signs(rng, 0.3))
+    first_label, last_label = rng.choice(spellings.BALANCE_LABELS)
+
+    def balance(label, count):
+        day = entries[count - 1].day if count else date(2026, 2, 28)
+        amount = OPENING + sum(entry.amount for entry in entries[:count])
+        return Entry(day, amount, spellings.decorate(rng, label, day))
+
+    first, last = balance(first_label, 0), balance(last_label, len(entries))
+    available = last._replace(amount=last.amount + 500, memo="Available balance incl. overdraft")
+    total = last._replace(amount=last.amount - OPENING, memo="Total of the operations")
+    shapes = {
+        "on top": [first, last, *entries],
+        "available": [*entries, last, available],
+        "total": [first, *entries, total, last],
+        "between": [entries[0], balance(last_label, 1), *entries[1:]],
+        "daily": [row for at, e in enumerate(entries, 1) for row in (e, balance(last_label, at))],
+        "zero in the title": [first, *entries],
+        "list": [first, *entries, last],
+    }
+    shape = rng.choice(list(shapes))
+    step = _statement(layout, shapes[shape], _unsigned(layout))
+    if shape == "zero in the title":
+        title = f"Balance: {layout.number(last.amount)}\nBlocked balance: {layout.number(0)}\n"
+        step = step._replace(text=title + step.text)
+    elif shape == "list":
+        step = step._replace(options=["--from", "=shop", "--to", "=bank", *step.options[4:]])
+    return Case([step], "bank", _totals(entries), "may be a balance")
+
+
 def balance_payments(rng):
     """A statement whose payments resemble balances, by their memos or by their amounts."""
     layout = Layout.draw(rng, signs=rng.choice(_SIGNED))
     entries = draw_entries(rng, draw_signs(rng, 0.3))
-    kind = rng.choice(["memo", "memo", "payout", "sum", "zero"])
-    if kind == "memo":
+    kinds = ["memo", "memo", "payout", "payout", "sum", "zero", "round", "new account", "total"]
+    kind = rng.choice(kinds)
+    if kind == "round":
+        memo, days = rng.choice(spellings.ROUND_MEMOS), sorted(rng.choices(range(28), k=30))
+        for at, day in enumerate(days):
+            amount = Decimal(rng.choice([-200, -100, -50, 100, 150, 200, 300])).quantize(OPENING)
+            text = memo.format(at) if amount > 0 else "Supplier"
+            entries.append(Entry(_APRIL + timedelta(day), amount, text))
+        entries = entries[-len(days) :]
+    elif kind == "new account":
+        deposit = Entry(date(2026, 2, 28), OPENING, rng.choice(spellings.FIRST_DEPOSITS))
+        entries.insert(0, deposit)
+        step = _statement(layout, entries, _unsigned(layout), opening=0)
+        return Case([step], "bank", _totals(entries))
+    elif kind == "total":
+        layout = layout._replace(has_balance=False, is_newest_first=False, has_title=False)
+        entries[0] = entries[0]._replace(memo=rng.choice(spellings.BALANCE_MEMOS))
+        total = Entry(date(2026, 3, 31), sum(entry.amount for entry in entries), "Total")
+        options = [*_unsigned(layout), "--skip-rows", str(len(entries) + 2)]
+        return Case([_statement(layout, [*entries, total], options)], "bank", _totals(entries))
+    elif kind == "memo":
         for at in rng.sample([0, 1, -1], rng.randint(1, 3)):
             entries[at] = entries[at]._replace(memo=rng.choice(spellings.BALANCE_MEMOS))
     elif kind == "zero":
@@ -241,7 +294,7 @@ def balance_payments(rng):
         entries.append(Entry(entries[-1].day, Decimal("0.00"), label))
     else:
         total = sum(one.amount for one in entries) + (OPENING if layout.has_balance else 0)
-        memo = rng.choice(["Balance transfer", "Payout", "To savings", "Saldo fattura 12"])
+        memo = rng.choice(spellings.PAYOUTS)
         entries.append(Entry(date(2026, 3, 31), -total if kind == "payout" else total, memo))
     return _single(layout, entries, [], _unsigned(layout))
 
@@ -253,7 +306,7 @@ def currencies(rng):
     debit, debit_code, credit, credit_code = rng.choice(spellings.CURRENCY_HEADINGS)
     order = rng.choice([(0, 1, 2, 3), (0, 1, 2, 3), (1, 0, 3, 2), (0, 2, 1, 3)])
     unused = rng.choice([("", ""), ("", ""), ("0.00", ""), ("", "EUR")])
-    spell = rng.choice([str, str, str.lower, {"EUR": "€", "USD": "US$"}.get])
+    spell = rng.choice(spellings.CURRENCY_SPELLINGS).get
     rows = [["Date", "Text", debit, debit_code, credit, credit_code]]
     for one in entries:
         used = (abs(one.amount), spell("USD" if one in foreign else "EUR"))
@@ -266,7 +319,35 @@ def currencies(rng):
     if len(foreign) < len(entries) and rng.random() < 0.2:
         options += ["--where", "currency=EUR"]
     own = [one for one in entries if one not in foreign]
-    return _after_deposit(text, options, own)._replace(warning="USD")
+    return _after_deposit(text, options, own)._replace(warning="gives the currency")
+
+
+def unconverted(rng):
+    """A statement with amounts in USD, which only a heading, a title or another column shows."""
+    entries = draw_entries(rng, draw_signs(rng, 0.3))
+    amount_name, code_name = rng.choice([*spellings.DOLLAR_HEADINGS, ("Amount", None)])
+    count = rng.choice([1, len(entries) - 1, len(entries)]) if code_name else len(entries)
+    foreign, home = rng.sample(entries, count), rng.choice(["", "EUR"])
+    columns = {"Date": [entry.day for entry in entries], "Text": [entry.memo for entry in entries]}
+    columns[amount_name] = [f"{entry.amount:+}" for entry in entries]
+    if code_name:
+        columns[code_name] = ["USD" if entry in foreign else home for entry in entries]
+    options = ["--amount", "3", *rng.choice([[], ["--currency", "=EUR"]])]
+    further = rng.choice([None, None, "Balance", "Original amount", "VAT"])
+    if further == "Balance":
+        columns[further] = list(accumulate((entry.amount for entry in entries), initial=OPENING))[
+            1:
+        ]
+    elif further == "Original amount":
+        columns[further] = columns[amount_name]
+    elif further == "VAT":
+        columns[further] = [f"{abs(entry.amount) / 6:.2f}" for entry in entries]
+        options += ["--ignore-columns", further]
+    text = write_csv([list(columns), *zip(*columns.values(), strict=True)])
+    if (amount_name, code_name) == ("Amount", None):
+        text = f"{rng.choice(spellings.DOLLAR_TITLES)}\n{text}"
+    case = _after_deposit(text, options, [entry for entry in entries if entry not in foreign])
+    return case._replace(warning="gives the currency")
 
 
 def original_currencies(rng):
@@ -285,6 +366,8 @@ def original_currencies(rng):
     amount_name, code_name = rng.choice(spellings.ORIGINAL_HEADINGS)
     columns = [(amount_name, amounts), (code_name, codes)]
     columns = rng.choice([columns, columns, columns[::-1], columns[1:]])
+    if rng.random() < 0.2:  # A backslash is a yen sign only in Shift JIS.
+        columns.append(("Document", [f"\\{rng.randrange(10**4, 10**5)}" for _ in entries]))
     options = rng.choice([[], layout.options, layout.options, ["--currency", "none"]])
     return _after_deposit(layout.write(entries, columns), [*options, *_unsigned(layout)], entries)
 
@@ -293,7 +376,8 @@ FAMILIES = {
     one.__name__: one
     for one in (
         *(layouts, marks, notes, lists, sequels, own_accounts, formats),
-        *(balance_rows, balance_payments, currencies, original_currencies),
+        *(balance_rows, balance_places, balance_payments),
+        *(currencies, unconverted, original_currencies),
     )
 }
 SIZES = {
@@ -305,8 +389,10 @@ SIZES = {
     "own_accounts": 100,
     "formats": 40,
     "balance_rows": 200,
-    "balance_payments": 100,
+    "balance_places": 100,
+    "balance_payments": 160,
     "currencies": 140,
+    "unconverted": 100,
     "original_currencies": 80,
 }
 """The number of seeds of each family."""

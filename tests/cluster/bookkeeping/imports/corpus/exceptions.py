@@ -38,6 +38,13 @@ EXCEPTIONS = (
         "`--unsigned`. The question that offers `--unsigned` names the column.",
     ),
     KnownCases(
+        "currencies",
+        {29, 67, 108},
+        WRONG,
+        "The currencies are numbers, such as 840, in columns without a known word for a currency. "
+        "They cannot be distinguished from other codes.",
+    ),
+    KnownCases(
         "notes",
         {189, 193},
         WRONG,

@@ -19,6 +19,10 @@ BALANCE_LABELS = (
     ("Входящий остаток", "Исходящий остаток"),
     ("期初余额", "期末余额"),
     ("前月繰越", "月末残高"),
+    ("Opening balance - Deposit account", "Closing balance including interest"),
+    ("Previous balance (payment received)", "New balance due"),
+    ("Opening bal", "Closing bal"),
+    ("Saldo vor Zinsen", "Saldo nach Zinsen"),
 )
 UNKNOWN_BALANCE_LABELS = (
     ("Algseis", "Lõppseis"),
@@ -45,9 +49,22 @@ BALANCE_MEMOS = (
     "Solde mars 2026",
     "Soldes d'hiver",
     "Balance 2",
+    "Saldo 12 fatture 2025",
+    "Balance - 12 March 2026",
+    "On Balance",
+    "Balance (EUR)",
     "余额宝转入",
 )
 """The memos of real payments."""
+ROUND_MEMOS = ("Saldo ft. {}", "Balance top-up {}", "Recarga de saldo {}", "Balance due, inv. {}")
+"""The memos of payments that recur with round amounts."""
+FIRST_DEPOSITS = ("Balance top-up", "Recarga de saldo", "Пополнение баланса", "From Ada")
+PAYOUTS = (
+    *("Balance transfer", "BALANCE_TRANSFER", "Balance xfer to savings", "ZERO BALANCE TRF"),
+    *("Autopay statement balance", "Ausgleich Kreditkartensaldo", "Traspaso de saldo"),
+    *("Payout", "To savings", "Saldo fattura 12"),
+)
+"""The memos of payments that empty an account."""
 CURRENCY_HEADINGS = (
     ("Debit", "Debit currency", "Credit", "Credit currency"),
     ("DEBIT", "DEBIT_CCY", "CREDIT", "CREDIT_CCY"),
@@ -72,8 +89,25 @@ ORIGINAL_HEADINGS = (
     ("Originalbetrag", "Originalwährung"),
     ("Fremdbetrag", "Fremdwährung"),
     ("Montant d'origine", "Devise d'origine"),
+    ("Kartenumsatz", "Umsatzwährung"),
     ("Algsumma", "Algvääring"),
 )
+CURRENCY_SPELLINGS = (
+    {"EUR": "EUR", "USD": "USD"},
+    {"EUR": "EUR", "USD": "USD"},
+    {"EUR": "eur", "USD": "usd"},
+    {"EUR": "€", "USD": "US$"},
+    {"EUR": "978", "USD": "840"},
+    {"EUR": "EUR", "USD": "US DOLLAR"},
+)
+DOLLAR_HEADINGS = (
+    *(("USD Amount", None), ("USD", None), ("Amount ($)", None), ("Amount in USD", None)),
+    *(("Amount (EUR)", "Amount currency"), ("Amount (EUR)", "Currency")),
+    *(("Amount", "Amount currency"), ("Amount", "Payment ccy"), ("Betrag", "Fremdwährung")),
+    *(("Amount", "Original currency"), ("Amount", "Originating account currency")),
+)
+"""The heading of amounts that are not converted from USD, and of their currency column."""
+DOLLAR_TITLES = ("Currency: USD", "Account,12345,Currency,USD", "All amounts in USD")
 _DECORATIONS = (
     "{label}",
     "{label} as at {day:%d/%m/%Y}",

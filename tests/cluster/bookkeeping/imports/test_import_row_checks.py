@@ -45,7 +45,7 @@ def preview(file):
 
 @pytest.fixture
 def bank(served, request):
-    name = f"doubts:{random.Random(request.node.name).randrange(10**9)}"
+    name = f"checks:{random.Random(request.node.name).randrange(10**9)}"
     with served.ledger() as ledger:
         for account in (name, f"{name}:other"):
             ledger.open_account(account, currency="CHF", floor=None)
@@ -57,8 +57,9 @@ def amounts(result):
     return [Decimal("-" * (one["from"] == "bank") + one["amount"]) for one in result.documents]
 
 
-def doubted_rows(result):
-    return sorted(set(map(int, re.findall(r"`--skip-rows (\d+)`", result.stdout + result.stderr))))
+def reported_rows(result):
+    lists = re.findall(r"`--skip-rows ([\d,]+)`", result.stdout + result.stderr)
+    return sorted({int(row) for rows in lists for row in rows.split(",")})
 
 
 @pytest.mark.parametrize("labels", spellings.BALANCE_LABELS, ids=str)
@@ -72,11 +73,11 @@ def test_balances_are_skipped_or_questioned_and_the_answer_imports_the_payments(
     first, last = (spellings.decorate(rng, *pair) for pair in zip(labels, days, strict=True))
     text = layout.write([Entry(days[0], opening, first), *entries, Entry(days[1], closing, last)])
     result = preview(text)
-    if rows := doubted_rows(result):
-        assert ExitCode.INPUT == result.code
+    if rows := reported_rows(result):
+        assert ExitCode.INPUT == result.code or 1 == len(rows)  # The other row was skipped.
         result = preview(text, f"--skip-rows {','.join(map(str, rows))}")
     assert sorted(one.amount for one in entries) == sorted(amounts(result))
-    assert [] == doubted_rows(result)
+    assert [] == reported_rows(result)
 
 
 QUESTIONS = {
@@ -86,12 +87,25 @@ QUESTIONS = {
         "Balance at start: 5000.00\n" + statement(*PAYMENTS, "Your balance today,6141.60"),
         [6],
     ),
-    "debt": (statement("Balance owed,300.00", *PAYMENTS, "Balance now,841.60"), [2, 6]),
+    "zero in the title": (
+        "Balance: 6141.60\nBlocked balance: 0.00\n"
+        + statement("Opening balance (Deposit account),5000.00", *PAYMENTS),
+        [4],
+    ),
+    "word for a payment": (
+        statement("Previous balance,5000.00", *PAYMENTS, "New balance due,6141.60"),
+        [6],
+    ),
+    "both on top": (
+        statement("Beginning balance: Joint,5000", "Ending balance: Joint,6141.60", *PAYMENTS),
+        [2, 3],
+    ),
     "daily balances": (
         statement(
-            "a,-1.00", "Balance tonight,99.00", "b,-2.00", "Balance tonight,97.00", "c,-4.00"
+            *("a,-1.00", "Balance tonight,99.00", "b,-2.00", "Balance tonight,97.00"),
+            *("c,-4.00", "Balance tonight,93.00", "d,-8.00"),
         ),
-        [3, 5],
+        [3, 5, 7],
     ),
     "opening row with a running balance": (
         table("Text,Amount,Balance", "Balance at start,50.00,50.00", "a,-1.00,49.00", "b,-2,47.00"),
@@ -108,12 +122,12 @@ QUESTIONS = {
 def test_balance_stops_the_import_until_it_is_skipped_or_kept(text, rows, preview):
     asked = preview(text, "--unsigned credit")
     assert ExitCode.INPUT == asked.code
-    assert rows == doubted_rows(asked)
+    assert rows == reported_rows(asked)
     listed = ",".join(map(str, rows))
     kept = preview(text, f"--unsigned credit --keep-rows {listed}")
     skipped = preview(text, f"--unsigned credit --skip-rows {listed}")
     assert len(amounts(kept)) - len(rows) == len(amounts(skipped))
-    assert [] == doubted_rows(kept)
+    assert [] == reported_rows(kept)
 
 
 @pytest.mark.parametrize(
@@ -121,27 +135,47 @@ def test_balance_stops_the_import_until_it_is_skipped_or_kept(text, rows, previe
     [
         (statement("Opening balance,5000.00", *PAYMENTS, "Lõppseis,6141.60"), [6]),
         (statement("Algseis,5000.00", *PAYMENTS, "Closing balance,6141.60"), [2]),
-        (statement("Algseis,5000.00", *PAYMENTS, "Lõppseis,-6141.60"), [2, 6]),
+        (statement("Algseis,5000.00", *PAYMENTS, "Lõppseis,-6141.60"), [6]),
+        (
+            statement("Algseis,5000.00")
+            + "2026-03-31,Lõppseis,4995\n2026-03-09,a,-2\n2026-03-10,b,-3\n",
+            [2, 3],
+        ),
+        (statement("Balance owed,300.00", *PAYMENTS, "Balance now,841.60"), [2, 6]),
+        (statement(*PAYMENTS, "Closing balance incl. interest,6141.60", "a,-1.00"), [5]),
+        (statement(*PAYMENTS, "Ausgleich Kreditkartensaldo,-1141.60"), [5]),
+        (statement("Saldo ft. 12,+500.00", "a,-200.00", "Saldo ft. 15,+300.00", "b,-2.00"), [2]),
+        (table("Text,Amount,Balance", "Balance top-up,50,50.00", "a,-1,49.00", "b,-2,47.00"), [2]),
         (statement("Balance at start of period,5000.00", *PAYMENTS), [2]),
         (statement("Balance transfer,-500.00", *PAYMENTS, "Balance transfer,-20.00"), []),
         (statement(*PAYMENTS, "Balance transfer,-1141.60"), []),
         (statement("Opening balance,0.00", *PAYMENTS, "Closing balance,1141.60"), []),
         (table("Text,Amount,Source", *(f"{row},Balance (EUR)" for row in PAYMENTS)), []),
         (statement("Opening balance,9", "a,-1", "Final balance (EUR),-3", "Closing balance,5"), []),
-        (statement("Rent,-800.00", "USD balance,+90.00", "Grocer,-58.40"), []),
+        (statement("Rent,-800.00", "USD balance,+90.00", "Grocer,-58.40"), [3]),
         (table("Text,Amount,Balance", "a,-1,9.00", "b,-2,7.00", "Final balance (EUR),-3,4.00"), []),
     ],
 )
 def test_weak_evidence_of_a_balance_never_stops_the_import(text, rows, preview):
     result = preview(text)
     assert 0 == result.code, result.stderr
-    assert rows == doubted_rows(result)
+    assert rows == reported_rows(result)
 
 
 def test_month_without_payments_has_two_equal_balances(preview):
-    result = preview(statement("Saldo Monatsanfang,-50.00", "Saldo Monatsende,-50.00"))
+    result = preview(statement("Anfangssaldo März,-50.00", "Endsaldo März,-50.00"))
     assert ExitCode.INPUT == result.code
-    assert [2, 3] == doubted_rows(result)
+    assert [2, 3] == reported_rows(result)
+
+
+def test_one_error_lists_all_balances(preview):
+    assert "Pass `--skip-rows 3,5,7`" in preview(QUESTIONS["daily balances"][0]).stderr
+
+
+def test_skipped_total_is_not_a_closing_balance(preview):
+    result = preview(statement(*PAYMENTS, "Total,1141.60"), "--skip-rows 5")
+    assert [-800, 2000, Decimal("-58.40")] == amounts(result)
+    assert [] == reported_rows(result)
 
 
 def test_submit_only_warns_about_a_balance(file):
@@ -154,9 +188,9 @@ def test_submit_only_warns_about_a_balance(file):
 def test_reconcile_asks_and_warns_about_balances(command, bank, file):
     line = f"reconcile {file} --account {bank}"
     file.write_text(QUESTIONS["label alone"][0])
-    assert [5] == doubted_rows(command(line, ExitCode.INPUT))
+    assert [5] == reported_rows(command(line, ExitCode.INPUT))
     file.write_text(statement("Opening balance,5000.00", *PAYMENTS, "Lõppseis,6141.60"))
-    assert [6] == doubted_rows(command(line, ExitCode.NOT_RECONCILED))
+    assert [6] == reported_rows(command(line, ExitCode.NOT_RECONCILED))
 
 
 @pytest.mark.parametrize(
@@ -176,11 +210,22 @@ def test_undo_needs_no_answer(text, former_options, served, command, bank, file)
         assert 0 == ledger.account(bank).balance
 
 
+def test_column_of_original_currencies_keeps_the_ids_of_0_11(preview):
+    rows = ("a,-5.10,-5.00,EUR", "b,-1.00,-1.00,EUR", "c,-2.20,-2.00,EUR")
+    text = table("Text,Amount,Purchase amount,Purchase currency", *rows)
+    result = preview(text, "--ignore-columns 'Purchase amount'")
+    assert "import:3747b346086088939510147b4d5d60a3" == result.documents[0]["key"]
+    assert "may be the currency before a conversion" in result.stderr
+
+
 FOREIGN = {
     "split columns": table(SPLIT, "a,5.00,CHF,,", "b,,,150.00,USD", "c,,,7.00,CHF"),
     "one amount column": table("Amount,Dr Ccy,Cr Ccy", "-5.00,CHF,", "+150.00,,USD", "+7.00,,CHF"),
     "only foreign rows have a currency": table(
         "Amount,Amount currency", "-5.00,", "+150.00,USD", "+7.00,"
+    ),
+    "an account's currency": table(
+        "Amount,Amount currency,Currency", "-5.00,CHF,CHF", "+150.00,USD,CHF", "+7.00,CHF,CHF"
     ),
     "after many rows": table(
         SPLIT, "a,5.00,CHF,,", *["z,0.00,CHF,,"] * 1_200, "b,,,150.00,USD", "c,,,7.00,CHF"
@@ -195,7 +240,7 @@ def test_foreign_amount_is_refused_and_can_be_omitted(text, served, command, ban
     for refused in (line, f"{line} --currency =CHF", f"reconcile {file} --account {bank}"):
         error = command(refused, ExitCode.INPUT).stderr
         assert "USD" in error
-        assert "--where currency=CHF`" in error
+        assert "`--currency =CHF --where currency=CHF`" in error
     command(f"{line} --currency =CHF --where currency=CHF")
     with served.ledger() as ledger:
         assert 2 == ledger.account(bank).balance
@@ -207,6 +252,13 @@ def test_foreign_amount_is_refused_and_can_be_omitted(text, served, command, ban
         (table(SPLIT, "a,5.00,USD,,", "b,,,1.00,USD"), "", "'Debit currency' gives the currency"),
         (table("Debit (CHF),Credit (USD)", "5.00,", ",1.00"), "", "--where currency=USD"),
         (table("Amount (USD)", "-5.00"), "--currency none", "gives the currency USD"),
+        (table(SPLIT, "a,5.00,756,,", "b,1.00,840,,"), "", "several currencies: '756', '840'"),
+        (
+            table("Amount,Amount ccy,Balance", "9,USD,9.00", "-1,USD,8.00", "-2,,6.00"),
+            "--currency =CHF",
+            "--where currency=USD",
+        ),
+        (table("Amount,Foreign currency", "-600.00,JPY", "-1.00,CHF"), "", "column is unclear"),
         (table("Amount,Fee", "-5.00,1.00 USD"), "--fee Fee", "'Fee' gives the currency USD"),
         (
             table("Amount,Fee,Fee ccy", "-5.00,1.00,USD"),
@@ -225,9 +277,33 @@ def test_each_stated_currency_must_be_the_booked_currency(
     assert words in command(line, ExitCode.INPUT).stderr
 
 
+def test_advice_for_a_new_account_names_the_stated_currency(command, bank, file):
+    file.write_text(table(SPLIT, "a,5.00,CHF,,", "b,,,7.00,CHF"))
+    line = f"import {file} --account {bank}:a --counter-account {bank}:b --open-accounts"
+    advice = re.search(r"Pass `(.*?)`", command(line, ExitCode.INPUT).stderr)[1]
+    command(f"{line} {advice}")
+
+
+def test_selection_warns_about_rows_without_a_currency(preview):
+    text = FOREIGN["only foreign rows have a currency"]
+    result = preview(text, "--currency =USD --where currency=USD")
+    assert "Some rows state no currency code, so they are read as USD" in result.stderr
+
+
+def test_pegged_asset_can_be_stated_in_its_currency(preview):
+    result = preview(table("Amount,Amount currency", "-5.00,EUR"), "--currency =EURC")
+    assert [-5] == amounts(result)
+
+
 @pytest.mark.parametrize(
     ("text", "words"),
     [
+        (table("Amount (CHF),Amount currency", "-5.00,USD"), "'Amount currency' gives the"),
+        (table("Betrag,Umsatzwährung", "-5.00,USD", "-1.00,"), "'Umsatzwährung' gives the"),
+        (
+            table(f"{SPLIT},Balance", "a,5,CHF,,,95.00", "b,1,USD,,,94.00", "c,2,CHF,,,92.00"),
+            "'Debit currency' gives the currency USD",
+        ),
         (table("Amount", "-$5.00"), "column 'Amount' gives the currency $"),
         (table("Amount,Unit", "-5.00,", "-1.00,USD"), "column 'Unit' gives the currency USD"),
         (table(SPLIT, "a,5.00,Dollar,,"), "gives the currency DOLLAR"),
@@ -241,18 +317,15 @@ def test_possible_foreign_amount_gets_a_warning(text, words, preview):
     assert words in result.stderr
 
 
-@pytest.mark.parametrize("options", ["", "--currency =CHF"])
 @pytest.mark.parametrize(
     "text",
     [
-        table("Amount,Original currency", "-5.00,USD", "-1.00,CHF", "-2.00,EUR"),
-        table("Amount,Orig. amount,Orig. ccy", "-5.00,6.00,USD", "-1.00,1.20,USD", "-2,2.4,USD"),
-        table(f"{SPLIT},Balance", "a,5.00,CHF,,,95.00", "b,1.00,USD,,,94.00", "c,2.00,CHF,,,92.00"),
+        table("Amount,Orig. amount,Orig. ccy", "-5.00,6.10,USD", "-1.00,1.00,CHF", "-2,2.4,EUR"),
         table("Amount,Name", "-5.00,Bob", "-1.00,", "-2.00,"),
     ],
 )
-def test_original_currency_changes_nothing(text, options, preview):
-    result = preview(text, options)
+def test_original_currency_changes_nothing(text, preview):
+    result = preview(text, "--currency =CHF")
     assert [-5, -1, -2] == amounts(result)
     assert "USD" not in {one.get("currency") for one in result.documents}
     assert "gives the currency" not in result.stderr
@@ -277,17 +350,16 @@ def test_a_total_does_not_hide_two_amount_columns(preview):
 
 
 @pytest.mark.parametrize(
-    ("cells", "encoding", "currency"),
+    ("cells", "encoding"),
     [
-        (("\\250,000", "-\\80,000"), "cp932", "JPY"),
-        (("\\250,000", "\\-80,000"), "utf-8", "JPY"),
-        (("￥250,000", "-\\80,000"), "cp932", "JPY"),
-        (("¥250,000", "(¥80,000)"), "utf-8", "JPY"),
-        (("\\250,000", "-\\80,000"), "cp949", "KRW"),
+        (("\\250,000", "-\\80,000"), "cp932"),
+        (("\\250,000", "\\-80,000"), "shift_jis"),
+        (("￥250,000", "-\\80,000"), "cp932"),
+        (("¥250,000", "(¥80,000)"), "utf-8"),
     ],
 )
-def test_yen_and_won_signs_are_read(cells, encoding, currency, preview):
+def test_yen_sign_is_read(cells, encoding, preview):
     text = table("Amount", *(f'"{cell}"' for cell in cells))
-    result = preview(text, f"--encoding {encoding} --currency ={currency}", encoding)
+    result = preview(text, f"--encoding {encoding} --currency =JPY", encoding)
     assert [250_000, -80_000] == amounts(result)
     assert "gives the currency" not in result.stderr

@@ -1,0 +1,131 @@
+"""Checks the valid rows of a table for possible balances, and for amounts in another currency.
+
+`review` examines a sample of the rows. These checks need all rows, so they run in the second pass.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.cluster.bookkeeping.imports.amounts import split_amount
+from bitnexus.cluster.bookkeeping.imports.arithmetic import number
+from bitnexus.cluster.bookkeeping.imports.balance_labels import Label, mentions_balance, rate_label
+from bitnexus.cluster.bookkeeping.imports.balance_rows import AmountRow, BalanceRows
+from bitnexus.cluster.bookkeeping.imports.currencies import StatedCurrency, title_currency
+from bitnexus.cluster.bookkeeping.imports.dates import split_date
+from bitnexus.cluster.bookkeeping.imports.errors import CellError, RowFinding, TableError
+from bitnexus.cluster.bookkeeping.imports.header import is_money, split_unit
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from decimal import Decimal
+
+    from bitnexus.cluster.bookkeeping.imports.balances import Period
+    from bitnexus.cluster.bookkeeping.imports.columns import Columns
+    from bitnexus.cluster.bookkeeping.imports.money import MoneyColumns
+
+_MAX_EXCHANGES: Final = 20
+
+
+class RowChecks:
+    """The checks of one reading of a table. Rows are added in file order."""
+
+    def __init__(self, columns: Columns, money: MoneyColumns, header_row: int) -> None:
+        self._columns = columns
+        self._money = money
+        parties = {columns.roles.get("user"), columns.roles.get("kind")}
+        self._label_columns = [
+            at
+            for at in range(len(columns.names))
+            if at == columns.roles.get("memo") or not (at in parties or columns.is_constant(at))
+        ]
+        self._balance_rows = BalanceRows(header_row)
+        self._exchanges: list[RowFinding] = []
+        self._stated: dict[tuple[str, str | None, StatedCurrency], int] = {}
+        """The first row with each account, currency as read, and stated currency."""
+        self._headings: list[StatedCurrency] = []
+        """The currencies that a title or the name of the balance column gives to all rows."""
+        if unit := split_unit(name := columns.name("balance"))[1]:
+            self._headings.append(StatedCurrency(unit, f"column {name!r}", is_certain=False))
+
+    def add_title(self, row: int, cells: list[str]) -> None:
+        """Add a row above the header."""
+        if code := title_currency(cells):
+            self._headings.append(StatedCurrency(code, f"row {row}", is_certain=False))
+
+    def add_balance(self, row: int, cells: list[str], currency: str | None) -> None:
+        """Add a skipped row that may state a balance in `currency`."""
+        amounts = [cell for _, cell in self._money.amount_cells(cells)]
+        texts = (cell.rpartition(":")[2] for cell in cells if cell not in amounts)
+        others = [text for text in texts if is_money(text) and not split_date(text)]
+        values = [number(text, self._money.mark) for text in (*amounts, *others)]
+        if len(amounts) == 1:
+            with suppress(CellError, TableError):  # Apply the table's convention for signs.
+                values[0] = self._money.read(cells).value
+        with suppress(CellError):
+            major = [self._money.in_major_units(n, currency) for n in values if n is not None]
+            self._balance_rows.add_stated(row, major)
+
+    def add_amount(
+        self, row: int, cells: list[str], day: str | None, amount: Decimal, *, is_kept: bool
+    ) -> None:
+        """Add the amount of a valid row of a single account."""
+        if not amount:
+            return
+        label, text = Label.NONE, self._columns.value("memo", cells)
+        texts = [cells[at] for at in self._label_columns]
+        if not is_kept and mentions_balance(" ".join(texts)):
+            label, text = max((rate_label(cell), cell) for cell in texts)
+        has_balance = split_amount(self._columns.value("balance", cells)) is not None
+        self._balance_rows.add(AmountRow(row, day or "", amount, text, label, has_balance, is_kept))
+
+    def add_currency(self, row: int, cells: list[str], account: str, currency: str | None) -> None:
+        """Add a valid row that is read in `currency`, or in its account's currency if None."""
+        columns = self._columns
+        stated = list(columns.currencies.stated(cells))
+        if len(stated) > 1 and len(codes := columns.currencies.codes(cells)) > 1:
+            text = (
+                f"the row has amounts in {' and '.join(codes)}. Split it into one row for each "
+                f"currency, or pass `--skip-rows {row}`"
+            )
+            if len(self._exchanges) < _MAX_EXCHANGES:
+                self._exchanges.append(RowFinding(row, text, is_question=True))
+            return
+        if "currency" not in columns.roles and not any(found.is_certain for found in stated):
+            stated += self._headings
+        for found in stated:
+            if currency is None or found.contradicts(currency):
+                self._stated.setdefault((account, currency, found), row)
+
+    def balance_findings(self, period: Period | None, direction: int) -> list[RowFinding]:
+        """Return the rows that may be balances. See `BalanceRows.findings` for the arguments."""
+        return self._balance_rows.findings(period, direction)
+
+    def currency_findings(self) -> list[RowFinding]:
+        """Return the contradictions in the rows that are read with a currency."""
+        rows = {key: row for key, row in self._stated.items() if key[1]}
+        return [*self._exchanges, *_contradictions(rows, lambda _: None)]
+
+    def account_findings(self, currency_of: Callable[[str], str | None]) -> list[RowFinding]:
+        """Return the contradictions in the rows that are booked in their account's currency."""
+        rows = {key: row for key, row in self._stated.items() if not key[1]}
+        return _contradictions(rows, currency_of)
+
+
+def _contradictions(
+    rows: dict[tuple[str, str | None, StatedCurrency], int],
+    currency_of: Callable[[str], str | None],
+) -> list[RowFinding]:
+    """Return one finding for each column or title that contradicts a booked currency."""
+    groups: dict[tuple[str, bool, str | None], dict[StatedCurrency, int]] = {}
+    for (account, currency, stated), row in rows.items():
+        booked = currency or currency_of(account)
+        if stated.contradicts(booked) if booked else stated.is_certain:
+            key = stated.source, stated.is_certain, booked
+            groups.setdefault(key, {}).setdefault(stated, row)
+    findings = []
+    for (_, _, booked), group in groups.items():
+        first, *others = group
+        findings.append(first.finding(group[first], booked, [other.code for other in others]))
+    return findings
