@@ -29,6 +29,11 @@ class Fault(StrEnum):
     CRASH_AFTER = "crash-after"
 
 
+CRASHES: Final = frozenset({Fault.CRASH_BEFORE, Fault.CRASH_AFTER})
+EXECUTED: Final = frozenset({None, Fault.LOST_RESPONSE, Fault.CRASH_AFTER})
+"""The choices with which a call takes effect at once."""
+REDELIVER: Final = "redeliver"
+"""A job that has returned runs again. This counts as a fault."""
 LATE: Final = "late"
 """A request that was in flight arrives. This is a part of the fault that left it in flight."""
 SWITCH: Final = "switch-"
@@ -36,7 +41,7 @@ SWITCH: Final = "switch-"
 START: Final = "start-"
 """The prefix of a job's number, if that job continues while no job is running."""
 _NO_FAULTS: Final = "no-faults"
-_FAULTS: Final = frozenset(Fault)
+_FAULTS: Final = frozenset({*Fault, REDELIVER})
 
 
 class Point(NamedTuple):
@@ -77,7 +82,7 @@ class Choices:
 
 
 def count_faults(plan: Plan) -> int:
-    """Return the number of calls that a plan makes fail."""
+    """Return the number of faults that a plan injects."""
     return sum(option in _FAULTS for option in plan.values())
 
 

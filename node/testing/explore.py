@@ -1,4 +1,4 @@
-"""`explore`: runs a test once for each way in which its jobs can fail, fewest faults first.
+"""`explore`: runs a test under each combination of faults within a bound, fewest faults first.
 
 The search is stateless, as in CHESS (Musuvathi and Qadeer, PLDI 2007). Each run starts on a new
 ledger and follows a plan. A passing run yields the plans that deviate once more, at a later point.
@@ -7,6 +7,7 @@ ledger and follows a plan. A passing run yields the plans that deviate once more
 from __future__ import annotations
 
 import asyncio
+import gc
 import heapq
 import inspect
 import signal
@@ -21,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 from bitnexus.node.client.errors import UsageError
 from bitnexus.node.client.threads import ThreadCall
+from bitnexus.node.testing.advice import next_steps
 from bitnexus.node.testing.choices import (
     Choices,
     count_faults,
@@ -29,9 +31,11 @@ from bitnexus.node.testing.choices import (
     format_plan,
     parse_plan,
 )
-from bitnexus.node.testing.faults import Injector, Worker
+from bitnexus.node.testing.crashes import confined_crashes, release_variables
+from bitnexus.node.testing.faults import Injector, QueueOptions, Worker
 from bitnexus.node.testing.ledger import AsyncMemoryLedger, MemoryLedger
 from bitnexus.node.testing.scheduler import Job, Timing
+from bitnexus.node.testing.services import Services
 from bitnexus.node.testing.story import application_frames, describe_error
 
 if TYPE_CHECKING:
@@ -57,16 +61,21 @@ def explore(
     faults: int = 2,
     max_runs: int = 5_000,
     replay: str | None = None,
+    redeliver: bool = False,
+    retry_on: type[Exception] | tuple[type[Exception], ...] = (),
 ) -> int:
-    """Call `test(ledger, run)` once for each way in which its jobs can fail. Return the run count.
+    """Call `test(ledger, run)` once for each combination of faults. Return the run count.
 
     Each run gets a new `MemoryLedger`, or an `AsyncMemoryLedger` if `test` is an `async` function.
     `explore` itself always blocks. A run has at most `faults` faults. `replay` is the text from an
     earlier failure, and repeats only that run.
 
+    With `redeliver`, a job can also run again after it has returned, which counts as a fault.
+    `retry_on` names further errors after which a job runs again.
+
     Raises:
-        AssertionError: a run failed or did not end, no job called the ledger, the test differs
-            between runs, or the search needs more than `max_runs` runs.
+        AssertionError: a run failed, returned False or did not end, no job had a step that can
+            fail, the test differs between runs, or the search needs more than `max_runs` runs.
         UsageError: an argument is invalid.
     """
     if not callable(test):
@@ -74,10 +83,15 @@ def explore(
     for name, value, least in (("faults", faults, 0), ("max_runs", max_runs, 1)):
         if type(value) is not int or value < least:
             raise UsageError(f"{name} must be an integer of at least {least}, not {value!r}")
+    if type(redeliver) is not bool:
+        raise UsageError(f"redeliver must be True or False, not {redeliver!r}")
+    errors: tuple[Any, ...] = retry_on if isinstance(retry_on, tuple) else (retry_on,)
+    if not all(inspect.isclass(kind) and issubclass(kind, Exception) for kind in errors):
+        raise UsageError(f"retry_on must be a tuple of subclasses of Exception, not {retry_on!r}")
     if inspect.iscoroutinefunction(test) and asyncio._get_running_loop():  # noqa: SLF001 - exported by asyncio
         raise UsageError("`explore` runs its own event loop: call it from a plain `def` function")
-    with closing(asyncio.Runner(loop_factory=asyncio.new_event_loop)) as runner:
-        search = _Search(test, runner)
+    with closing(asyncio.Runner(loop_factory=asyncio.new_event_loop)) as runner, confined_crashes():
+        search = _Search(test, runner, QueueOptions(redeliver, errors))
         if replay is None:
             return search.run_all(faults, max_runs)
         search.replay(parse_plan(replay))
@@ -85,13 +99,14 @@ def explore(
 
 
 class Run:
-    """The second argument of an explored test. In an `async` test, await its methods."""
+    """The second argument of an explored test. In an `async` test, await its jobs and points."""
 
     def job(self, function: Callable[..., object], /, *args: object, **kwargs: object) -> Any:  # noqa: ANN401 - the function's result, or an awaitable
         """Call `function(*args, **kwargs)` under faults, and return its result.
 
-        The job runs again after a crash, UnavailableError or UnknownOutcomeError, also within a
-        BatchError or an ExceptionGroup. Any other exception propagates.
+        The job runs again after a crash, UnavailableError, UnknownOutcomeError, the fault of a
+        wrapped call or an error in `retry_on`, also within a BatchError or an ExceptionGroup.
+        Any other exception propagates.
         """
         if not callable(function):
             raise UsageError(
@@ -103,7 +118,7 @@ class Run:
         return self._work(*self._add([partial(function, *args, **kwargs)]))
 
     def concurrently(self, *functions: Callable[[], object]) -> Any:  # noqa: ANN401 - a list, or an awaitable
-        """Run each function as a job, interleaved at the ledger calls. Return a list of results.
+        """Run each function as a job, interleaved at calls and points. Return a list of results.
 
         The functions take no arguments. In a blocking test, each job has its own thread.
         """
@@ -113,13 +128,41 @@ class Run:
         calls = [ThreadCall(work) for work in works]
         return _results(self._on_loop(_gather(call.result() for call in calls)))
 
+    def wrap(
+        self,
+        fake: object,
+        *,
+        unknown: Callable[..., Exception] = TimeoutError,
+        refused: Callable[..., Exception] = ConnectionRefusedError,
+    ) -> Any:  # noqa: ANN401 - has the attributes of `fake`
+        """Return a proxy that gives each method of `fake`, or a function, the faults of a write.
+
+        In a job, a call can raise `refused` without an effect, or `unknown` with or without its
+        effect. The worker can also crash before or after the call.
+        """
+        return self._services.wrap(fake, unknown, refused)
+
+    def point(self, name: str) -> Awaitable[None]:
+        """Mark a place at which the worker can crash or another job can run.
+
+        Outside a job, this does nothing. In a coroutine, await the result to let another job run.
+        """
+        if not isinstance(name, str):
+            raise UsageError(f"`run.point` takes a name, such as 'after commit', not {name!r}")
+        return self._services.point(name)
+
     def _attach(self, ledger: MemoryLedger | AsyncMemoryLedger, injector: Injector) -> Self:
         self._injector = injector
         self._coroutines: list[Coroutine[Any, Any, object]] = []
         self._is_async = isinstance(ledger, AsyncMemoryLedger)
         if isinstance(ledger, MemoryLedger):
-            self._on_loop = ledger._reach()[0].call  # noqa: SLF001 - our own
+            thread, _ = ledger._reach()  # noqa: SLF001 - our own
+            self._on_loop = thread.call
+            self._services = Services(injector, thread.loop, thread.call)
             ledger = ledger._client  # noqa: SLF001 - our own
+        else:
+            loop, submit = asyncio.get_running_loop(), asyncio.run_coroutine_threadsafe
+            self._services = Services(injector, loop, lambda work: submit(work, loop).result())
         ledger._cluster.injector = injector  # noqa: SLF001 - our own
         return self
 
@@ -152,9 +195,10 @@ class Run:
             while True:
                 with Worker(self._injector, job) as worker:
                     result = _not_awaitable(job.function())
-                if not worker.must_restart:
+                if worker.has_crashed:
+                    gc.collect()  # closes the worker's connections, as the end of a process does
+                if not self._on_loop(self._injector.restart(worker)):
                     return result
-                self._on_loop(self._injector.restart(job))
         finally:
             self._on_loop(self._injector.finish(job))
 
@@ -173,9 +217,11 @@ class Run:
                     if inspect.isawaitable(result):
                         worker.task = asyncio.ensure_future(result)
                         result = await worker.task
-                if not worker.must_restart:
+                if worker.has_crashed:
+                    await asyncio.sleep(0)  # until it yields, this task refers to the exception
+                    gc.collect()
+                if not await self._injector.restart(worker):
                     return result
-                await self._injector.restart(job)
         finally:
             await self._injector.finish(job)
 
@@ -183,9 +229,9 @@ class Run:
 class _Outcome:
     """The choices and the story of a run. As a context manager, it stores the run's error."""
 
-    def __init__(self, plan: Plan, timing: Timing) -> None:
+    def __init__(self, plan: Plan, timing: Timing, options: QueueOptions) -> None:
         self.choices = Choices(plan)
-        self.injector = Injector(self.choices, timing)
+        self.injector = Injector(self.choices, timing, options)
         self.error: BaseException | None = None
 
     def __enter__(self) -> Self:
@@ -203,7 +249,10 @@ class _Outcome:
 class _Search:
     """The runs of one test. They share an event loop, to which the application may bind objects."""
 
-    def __init__(self, test: Callable[[Any, Run], Any], runner: asyncio.Runner) -> None:
+    def __init__(
+        self, test: Callable[[Any, Run], Any], runner: asyncio.Runner, options: QueueOptions
+    ) -> None:
+        self._options = options
         self._test = test
         self._name = _name_of(test)
         self._runner = runner
@@ -222,7 +271,7 @@ class _Search:
                     entry = injected, switches, next(order), plan, outcome.choices.points
                     heapq.heappush(queue, entry)
             if not queue:
-                self._check_repeats(first)
+                self._check_repeats(first, outcome)
                 return runs
             injected, _, _, plan, expected = heapq.heappop(queue)
             if runs == max_runs:
@@ -233,8 +282,10 @@ class _Search:
                 )
             outcome = self._run(plan)
             runs += 1
+            if outcome.error is not None and outcome.injector.has_crashed:
+                release_variables(outcome.error)
             if outcome.has_failed and not outcome.injector.stop_reason:
-                self._check_repeats(first)
+                self._check_repeats(first, outcome)
             if not outcome.has_failed:
                 self._compare(expected[: max(plan) + 1], outcome.choices.points[: max(plan) + 1])
             self._check(outcome, runs)
@@ -250,7 +301,7 @@ class _Search:
             )
 
     def _run(self, plan: Plan, timeout_s: float | None = None) -> _Outcome:
-        outcome = _Outcome(plan, self._timing)
+        outcome = _Outcome(plan, self._timing, self._options)
         timeout_s = RUN_TIMEOUT_S if timeout_s is None else timeout_s
         stop = partial(outcome.injector.stop, f"The run did not end within {timeout_s:g} s.")
         with outcome, _alarm(timeout_s, stop):
@@ -264,14 +315,14 @@ class _Search:
             else:
                 with MemoryLedger() as ledger:
                     run = Run()._attach(ledger, outcome.injector)  # noqa: SLF001 - our own
-                    _not_awaitable(self._test(ledger, run))
+                    _check_result(_not_awaitable(self._test(ledger, run)))
         return outcome
 
     async def _run_async(self, injector: Injector) -> None:
         async with AsyncMemoryLedger() as ledger:
             run = Run()._attach(ledger, injector)  # noqa: SLF001 - our own
             try:
-                await self._test(ledger, run)
+                _check_result(await self._test(ledger, run))
             finally:
                 run._check_awaited()  # noqa: SLF001 - our own
 
@@ -285,22 +336,29 @@ class _Search:
                 f"{self._name} failed in run {number}, with {faults}:",
                 injector.story.format(),
                 describe_error(outcome.error, injector.stop_reason),
+                *self._advise(outcome),
                 f'To repeat only this run, pass replay="{format_plan(plan)}" to `explore`.',
             ]
             raise AssertionError("\n\n".join(filter(None, paragraphs))) from outcome.error
-        if not plan and not injector.story.has_calls():
+        can_redeliver = self._options.redeliver and injector.story.job_names
+        if not plan and not injector.story.has_calls() and not can_redeliver:
             raise AssertionError(
-                f"{self._name} tests nothing, because no job called its ledger. Pass your code to "
-                "`run.job`, let the code use the test's `ledger`, and await each async call."
+                f"{self._name} tests nothing, because no job made a call that can fail. Pass your "
+                "code to `run.job`, let the code use the test's `ledger`, and await each async "
+                "call. Event streams have no faults, so a job that only reads events needs "
+                "`run.point` or `redeliver=True`."
             )
 
-    def _check_repeats(self, first: _Outcome) -> None:
+    def _advise(self, outcome: _Outcome) -> Iterator[str]:
+        is_async = inspect.iscoroutinefunction(self._test)
+        return next_steps(outcome.injector, outcome.error, is_async=is_async)
+
+    def _check_repeats(self, first: _Outcome, last: _Outcome) -> None:
         """Repeat the first run. State that leaks between runs could cause or hide a failure."""
         again = self._run({})
         if again.has_failed:
-            raise self._differs(
-                "the first run passed, but failed when it was repeated"
-            ) from again.error
+            error = self._differs("the first run passed, but failed when it was repeated")
+            raise AssertionError("\n\n".join([str(error), *self._advise(last)])) from again.error
         self._compare(first.choices.points, again.choices.points)
 
     def _compare(self, expected: list[Point], found: list[Point]) -> None:
@@ -355,6 +413,11 @@ async def _gather(works: Iterable[Awaitable[object]]) -> Sequence[asyncio.Future
 
 def _results(tasks: Sequence[asyncio.Future[object]]) -> list[object]:
     return [task.result() for task in tasks]
+
+
+def _check_result(result: object) -> None:
+    if result is False:
+        raise AssertionError("the test returned False. Use `assert`, which shows the values.")
 
 
 def _not_awaitable(result: object) -> object:

@@ -1,7 +1,10 @@
-"""Injects the planned faults into the ledger calls of one run of `explore`.
+"""Injects the planned faults into the steps of one run of `explore`.
 
-A fault replaces a whole exchange, including the client's retries. The real client then converts it
-to the error that the application would get from a cluster.
+A step is a ledger call, a wrapped call or a point. `Injector.begin` chooses its fault, the caller
+performs it, and `Injector.end` crashes the worker or lets another job run.
+
+A ledger call's fault replaces a whole exchange, including the client's retries. The real client
+then converts it to the error that the application would get from a cluster.
 
 A write without a response stays in flight, and can arrive before any later call of a job or after
 a job. Two arrivals are omitted because other runs cover them. An arrival before the node has
@@ -20,10 +23,16 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 import msgspec
 from msgspec.structs import replace
 
-from bitnexus.node.client.errors import BatchError, UnavailableError, UnknownOutcomeError
+from bitnexus.node.client.errors import (
+    BatchError,
+    LedgerClientError,
+    UnavailableError,
+    UnknownOutcomeError,
+)
 from bitnexus.node.client.retrying import Attempts, Failure, OutOfTimeError
 from bitnexus.node.protocol.problem_kinds import ProblemKind, make_problem
-from bitnexus.node.testing.choices import LATE, Fault
+from bitnexus.node.testing.choices import CRASHES, EXECUTED, LATE, REDELIVER, Fault
+from bitnexus.node.testing.ledger import calling_thread
 from bitnexus.node.testing.scheduler import Scheduler
 from bitnexus.node.testing.story import CallStep, Story, calling_line
 from bitnexus.node.testing.transport import is_write
@@ -35,13 +44,17 @@ if TYPE_CHECKING:
     from bitnexus.node.client.retrying import Request
     from bitnexus.node.testing.choices import Choices
     from bitnexus.node.testing.scheduler import Job, Timing
+    from bitnexus.node.testing.story import Step
     from bitnexus.node.testing.transport import MemoryNodes
 
 MAX_STEPS: Final = 1_000
-"""The limit on the calls and the restarts of all jobs of a run."""
+"""The limit on the steps and the restarts of all jobs of a run."""
 _MAX_CALLS_AFTER_CRASH: Final = 100
+_ERRORS: Final = frozenset({Fault.UNAVAILABLE, Fault.LOST_REQUEST, Fault.LOST_RESPONSE})
 _BATCH_FIELDS: Final = ("operations", "transfers", "transactions")
 _worker: Final[ContextVar[Worker | None]] = ContextVar("bitnexus_worker", default=None)
+is_in_fake: Final = ContextVar("bitnexus_is_in_fake", default=False)
+"""True within a wrapped method. A fake represents another process, so its steps have no faults."""
 
 
 class WorkerCrash(BaseException):
@@ -63,6 +76,10 @@ class Worker:
         self.has_crashed = False
         self.calls_after_crash = 0
         self.must_restart = False
+        self.injected: list[tuple[type, object]] = []
+        """The class and arguments of each wrapped call's fault. asyncio copies a TimeoutError."""
+        self.faults: list[Fault | None] = []
+        """The fault of each call."""
 
     def __enter__(self) -> Self:
         self._token = _worker.set(self)
@@ -73,7 +90,10 @@ class Worker:
         _worker.reset(self._token)
         if isinstance(error, KeyboardInterrupt) or self.injector.stop_reason:
             return False
-        self.must_restart = self.has_crashed or _is_retryable(error)
+        self.must_restart = self.has_crashed or self._is_retryable(error)
+        self.task = None  # its exception refers to the job's variables
+        if not self.must_restart:
+            self._note_unretried(error)
         cause = None if self.has_crashed else error
         self.injector.story.add_ending(self.job.number, cause, must_restart=self.must_restart)
         return self.must_restart
@@ -83,7 +103,7 @@ class Worker:
         if not self.has_crashed and self.task not in {None, asyncio.current_task()}:
             assert self.task is not None
             self.task.cancel()
-        self.has_crashed = True
+        self.has_crashed = self.injector.has_crashed = True
         raise WorkerCrash
 
     def check_alive(self) -> None:
@@ -98,6 +118,37 @@ class Worker:
             self.has_crashed = False
             self.calls_after_crash = 0
 
+    def calling_line(self, thread_id: int | None = None, *, depth: int = 1) -> str:
+        """Return the application's line in a thread, by default this one, or else in the job's."""
+        threads = thread_id or threading.get_ident(), self.thread_id
+        lines = (calling_line(sys._current_frames().get(thread), depth) for thread in threads)  # noqa: SLF001 - documented
+        return next(filter(None, lines), "")
+
+    def _is_retryable(self, error: object) -> bool:
+        is_injected = isinstance(error, Exception) and (type(error), error.args) in self.injected
+        if is_injected or isinstance(error, self.injector.options.retry_on):
+            return True
+        if isinstance(error, BatchError):
+            return any(map(self._is_retryable, error.outcomes))
+        if isinstance(error, BaseExceptionGroup):
+            return all(map(self._is_retryable, error.exceptions))
+        return isinstance(error, UnavailableError | UnknownOutcomeError)
+
+    def _note_unretried(self, error: BaseException | None) -> None:
+        if error is None or isinstance(error, AssertionError):
+            if any(self.faults[-1:]):
+                self.injector.unretried[self.job.number] = None
+        elif any(self.faults) and not isinstance(error, LedgerClientError):
+            self.injector.unretried[self.job.number] = type(error).__name__
+
+
+@dataclass(frozen=True)
+class QueueOptions:
+    """The further reasons for which a job runs again."""
+
+    redeliver: bool
+    retry_on: tuple[type[Exception], ...]
+
 
 @dataclass(eq=False)
 class _InFlight:
@@ -110,8 +161,12 @@ class _InFlight:
 class Injector:
     """Receives the calls of all clients of one ledger. Its coroutines run on the ledger's loop."""
 
-    def __init__(self, choices: Choices, timing: Timing) -> None:
+    def __init__(self, choices: Choices, timing: Timing, options: QueueOptions) -> None:
         self.choices = choices
+        self.options = options
+        self.has_crashed = False
+        self.unretried: dict[int, str | None] = {}
+        """For each job that ended after a failed call, its error's name, or None if it returned."""
         self.story = Story()
         self.scheduler = Scheduler(choices, self.story, timing)
         self.workers: dict[Job, Worker] = {}
@@ -125,20 +180,69 @@ class Injector:
     def stop(self, reason: str) -> NoReturn:
         """Fail the run, even if the test catches the exception."""
         self.stop_reason = self.stop_reason or reason
+        for job in self.scheduler.jobs:
+            job.calls = asyncio.Lock()  # the alarm can interrupt the release of the old lock
         raise RunStopped(self.stop_reason)
 
-    async def restart(self, job: Job) -> None:
-        """Wait until a job may run again."""
+    async def restart(self, worker: Worker) -> bool:
+        """Return False if the worker's job has ended. Otherwise wait until it may run again."""
+        job = worker.job
+        if not worker.must_restart:
+            if not self.options.redeliver:
+                return False
+            await self.scheduler.wait_for_turn(job)
+            if not self.choices.choose(f"the end of job {job.number}", [REDELIVER]):
+                return False
+            self.story.add_event(job.number, "is delivered again after a lost acknowledgement")
+            self.unretried.pop(job.number, None)
         self._count_step()
         await self.scheduler.step(job, "before its restart")
+        return True
 
     async def finish(self, job: Job) -> None:
         """End a job. After the last concurrent job, the requests in flight can arrive."""
         async with job.calls:
             self.scheduler.remove(job)
+            del job.function  # its arguments can hold a lock, and the loop's timers keep the job
         if not self.scheduler.jobs:
             await self._deliver_late(before=None)
             self._received += 1
+
+    def current_worker(self) -> Worker | None:
+        """Return the worker to which the calling code belongs, or None outside a job."""
+        if is_in_fake.get():
+            return None
+        worker = _worker.get()
+        if worker is None and (running := self.scheduler.running):
+            worker = self.workers.get(running)  # a job's own threads do not inherit its context
+            self._timing.is_exact = False
+        if worker is None or worker.injector is not self:
+            return None
+        return worker if worker.has_crashed or worker.job in self.scheduler.jobs else None
+
+    async def begin(self, worker: Worker, step: Step, *, can_wait: bool = True) -> None:
+        """Let other jobs run before a call, and then choose the step's fault and record it."""
+        worker.check_alive()
+        self._count_step()
+        if can_wait and step.is_point:
+            await self.scheduler.wait_for_turn(worker.job)
+        elif can_wait:
+            await self.scheduler.step(worker.job, f"before {step.place}")
+        if isinstance(step, CallStep):
+            await self._deliver_late(before=step.request)
+        subject = f"the point {step.name!r}" if step.is_point else f"a call of `{step.name}`"
+        choice = self.choices.choose(subject, _possible_faults(step))
+        step.fault = Fault(choice) if choice else None
+        self.story.steps.append(step)
+        if not step.is_point:
+            worker.faults.append(step.fault)
+
+    async def end(self, worker: Worker, step: Step, *, can_wait: bool = True) -> None:
+        """Crash the worker if that is the step's fault. After a response, let other jobs run."""
+        if step.fault in CRASHES:
+            worker.crash()
+        if can_wait and step.fault not in _ERRORS:
+            await self.scheduler.step(worker.job, f"after {step.place}")
 
     async def exchange(
         self,
@@ -149,38 +253,26 @@ class Injector:
     ) -> Response:
         """Send a request, under faults if it belongs to a job."""
         self.story.requests.append(request)
-        worker = _worker.get()
-        if worker is None and (running := self.scheduler.running):
-            worker = self.workers.get(running)  # a job's own threads do not inherit its context
-            self._timing.is_exact = False
-        if worker is None or not (worker.has_crashed or worker.job in self.scheduler.jobs):
+        if (worker := self.current_worker()) is None:
             return await nodes.send(request, attempts, is_final)
-        job = worker.job
-        line = calling_line(sys._current_frames().get(worker.thread_id))  # noqa: SLF001 - documented
+        line = worker.calling_line(calling_thread.get())
         name = attempts.calls[0].name.removesuffix("_page") if attempts.calls else "read"
-        place = f"{name}() at {line}" if line else f"{name}()"
-        async with job.calls:
-            worker.check_alive()
-            self._count_step()
-            await self.scheduler.step(job, f"before {place}")
-            await self._deliver_late(before=request)
-            choice = self.choices.choose(f"a call of `{name}`", _possible_faults(request))
-            step = CallStep(job.number, line, name, request, Fault(choice) if choice else None)
-            self.story.steps.append(step)
-            response = await self._perform(worker, nodes, step, attempts)
-            await self.scheduler.step(job, f"after {place}")
-        if is_final(response):
-            return response
+        step = CallStep(worker.job.number, line, name, request=request)
+        async with worker.job.calls:
+            await self.begin(worker, step)
+            await self._perform(nodes, step, attempts)
+            await self.end(worker, step)
+        assert step.response is not None
+        if is_final(step.response):
+            return step.response
         return await nodes.send(request, attempts, is_final)
 
-    async def _perform(
-        self, worker: Worker, nodes: MemoryNodes, step: CallStep, attempts: Attempts
-    ) -> Response:
+    async def _perform(self, nodes: MemoryNodes, step: CallStep, attempts: Attempts) -> None:
         fault, request = step.fault, step.request
         if fault is Fault.PARTIAL_BATCH:
             step.response = await _record_first_half(nodes, request)
             attempts._deadline = attempts.now()  # noqa: SLF001 - the client must not retry the rest
-        elif fault in {None, Fault.LOST_RESPONSE, Fault.CRASH_AFTER}:
+        elif fault in EXECUTED:
             self._note_received(request)
             # The time for which the job was suspended does not count against the call's timeout.
             renewed = Attempts(nodes, nodes.attempt_timeout_s)
@@ -189,13 +281,9 @@ class Injector:
             self._in_flight.append(_InFlight(nodes, step, self._received))
         if fault is Fault.PARTIAL_BATCH:
             self._received += 1
-        if fault in {Fault.CRASH_BEFORE, Fault.CRASH_AFTER}:
-            worker.crash()
-        if fault in {Fault.UNAVAILABLE, Fault.LOST_REQUEST, Fault.LOST_RESPONSE}:
+        if fault in _ERRORS:
             detail = f"`explore` injected the fault {fault}"
             raise OutOfTimeError(Failure(detail, may_be_recorded=fault is not Fault.UNAVAILABLE))
-        assert step.response is not None
-        return step.response
 
     async def _deliver_late(self, *, before: Request | None) -> None:
         for late in list(self._in_flight):
@@ -216,25 +304,21 @@ class Injector:
     def _count_step(self) -> None:
         self._steps += 1
         if self.stop_reason or self._steps > MAX_STEPS:
-            self.stop(f"A job did not end within {MAX_STEPS:,} ledger calls and restarts.")
-
-
-def _is_retryable(error: object) -> bool:
-    if isinstance(error, BatchError):
-        return any(map(_is_retryable, error.outcomes))
-    if isinstance(error, BaseExceptionGroup):
-        return all(map(_is_retryable, error.exceptions))
-    return isinstance(error, UnavailableError | UnknownOutcomeError)
+            self.stop(f"A job did not end within {MAX_STEPS:,} calls, points and restarts.")
 
 
 def _is_same(request: Request, other: Request) -> bool:
     return request.path == other.path and request.body == other.body
 
 
-def _possible_faults(request: Request) -> list[Fault]:
-    if not is_write(request):
-        return [Fault.UNAVAILABLE]
-    is_batch = _batch_field(msgspec.json.decode(request.body or b"{}")) is not None
+def _possible_faults(step: Step) -> list[Fault]:
+    if step.is_point:
+        return [Fault.CRASH_AFTER]
+    is_batch = False
+    if isinstance(step, CallStep):
+        if not is_write(step.request):
+            return [Fault.UNAVAILABLE]
+        is_batch = _batch_field(msgspec.json.decode(step.request.body or b"{}")) is not None
     return [fault for fault in Fault if is_batch or fault is not Fault.PARTIAL_BATCH]
 
 

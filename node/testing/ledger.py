@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import secrets
+import threading
+from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
@@ -18,12 +20,15 @@ from bitnexus.node.testing.transport import URL, MemoryCluster, MemoryNodes, Tok
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from bitnexus.node.client.blocking import _LoopThread
     from bitnexus.node.client.retrying import Attempts, NodePicker
     from bitnexus.node.protocol.input.signing import SignerLike
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MAX_AHEAD_S: Final = 1_000 * 365 * 86_400
 """The limit on all advances together. It keeps block times and deadlines before the year 9999."""
+calling_thread: Final[ContextVar[int | None]] = ContextVar("bitnexus_thread", default=None)
+"""The thread of a blocking call. `explore` reads the call's line from that thread's stack."""
 
 
 class NotInMemoryError(UsageError):
@@ -136,6 +141,10 @@ class MemoryLedger(Ledger):
     def fail_next_write(self, *, recorded: bool) -> None:
         """Make the next write fail. See `AsyncMemoryLedger.fail_next_write`."""
         self._client.fail_next_write(recorded=recorded)
+
+    def _reach(self) -> tuple[_LoopThread, LedgerClient]:
+        calling_thread.set(threading.get_ident())
+        return super()._reach()
 
     def _wrap(self, client: AsyncMemoryLedger) -> None:
         self._client, self._make = client, _refuse_fork

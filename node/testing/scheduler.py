@@ -1,6 +1,6 @@
 """Runs the concurrent jobs of `explore` one at a time, and switches between them as planned.
 
-Only the job that has the turn runs. It can lose the turn before a ledger call, after a ledger call,
+Only the job that has the turn runs. It can lose the turn before a call, after a call or a point,
 and before it runs again. All methods run on the ledger's event loop.
 
 A job can also block on the application's own lock, which a suspended job holds. The scheduler

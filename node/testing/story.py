@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+import reprlib
 import sys
 import traceback
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
@@ -20,7 +22,7 @@ from bitnexus.node.testing.choices import Fault
 from bitnexus.node.testing.transport import is_write
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping, Sequence
     from types import FrameType
 
     from bitnexus.node.client.http import Response
@@ -38,6 +40,8 @@ _LATE_TEXTS: Final = {
     Fault.LOST_REQUEST: "the request is delayed, so the outcome is unknown",
     Fault.CRASH_BEFORE: "the worker crashes while the request is in flight",
 }
+_REFUSED_TEXT: Final = "the service refuses the call"
+_POINT_TEXT: Final = "the worker crashes"
 _SHOWN_FIELDS: Final = (
     *("original", "account", "user_id", "kind", "prefix", "match", "from", "sources", "to"),
     *("amount", "up_to", "hold_s", "frozen", "through", "reference", "key", "id"),
@@ -46,17 +50,34 @@ _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _MAX_STEPS: Final = 40
 _MAX_ITEMS: Final = 4
 _SEARCH_MODULE: Final = f"{__package__}.explore"
+_REPR: Final = reprlib.Repr()
+_REPR.maxstring = _REPR.maxother = 60
 
 
 @dataclass(eq=False)
-class CallStep:
-    """A job's request, its fault, and the node's response if the node received the request."""
+class Step:
+    """A job's ledger call, wrapped call or point, and its fault."""
 
     job: int
     line: str
     name: str
+    fault: Fault | None = None
+    is_point: bool = False
+    arguments: str = ""
+    result: str = ""
+
+    @property
+    def place(self) -> str:
+        """The step's name and line."""
+        name = f"the point {self.name!r}" if self.is_point else f"{self.name}()"
+        return f"{name} at {self.line}" if self.line else name
+
+
+@dataclass(eq=False, kw_only=True)
+class CallStep(Step):
+    """A job's request, and the node's response if the node received the request."""
+
     request: Request
-    fault: Fault | None
     response: Response | None = None
     is_late: bool = False
 
@@ -68,7 +89,7 @@ class Story:
         self.job_names: list[str] = []
         self.requests: list[Request] = []
         """All requests, including those outside jobs. They reveal the text of each id."""
-        self.steps: list[CallStep | str] = []
+        self.steps: list[Step | str] = []
 
     def add_ending(self, job: int, error: BaseException | None, *, must_restart: bool) -> None:
         """Record the end of one attempt at a job."""
@@ -92,8 +113,8 @@ class Story:
         self.steps.append(f"The request of step {number} arrives late -> {_result(response)}")
 
     def has_calls(self) -> bool:
-        """Return True if a job has called the ledger."""
-        return any(isinstance(step, CallStep) for step in self.steps)
+        """Return True if a job has called the ledger or a wrapped fake, or has passed a point."""
+        return any(isinstance(step, Step) for step in self.steps)
 
     def format(self) -> str:
         """Return the numbered steps. A long story loses its middle."""
@@ -103,39 +124,55 @@ class Story:
         texts = dict(pair for request in self.requests for pair in _text_ids(request))
         return _UUID.sub(lambda uuid: texts.get(uuid[0], f"...{uuid[0][-6:]}"), "\n".join(lines))
 
-    def _format(self, step: CallStep | str) -> str:
+    def _format(self, step: Step | str) -> str:
         if isinstance(step, str):
             return step
-        text = f"{step.name}({_request_arguments(step.request)})"
-        if step.name == "submit_prepared" and step.request.method == "GET":
-            text = f"submit_prepared checks the signatures for {_request_arguments(step.request)}"
-        if step.request.method != "GET" and not is_write(step.request):
-            text += " as a dry run"
-        if step.response is not None:
-            text += f" -> {_result(step.response)}"
+        if isinstance(step, CallStep):
+            text = _format_call(step)
+            texts = _FAULT_TEXTS | _LATE_TEXTS if step.is_late else _FAULT_TEXTS
+        elif step.is_point:
+            text = f"Point {step.name!r}"
+            texts = {Fault.CRASH_AFTER: _POINT_TEXT}
+        else:
+            text = " -> ".join(filter(None, [f"{step.name}({step.arguments})", step.result]))
+            texts = _FAULT_TEXTS | {Fault.UNAVAILABLE: _REFUSED_TEXT}
         origin = [f"job {step.job}"] if len(self.job_names) > 1 else []
         if step.line:
             origin.append(step.line)
         if origin:
             text += f"  [{', '.join(origin)}]"
         if step.fault is not None:
-            texts = _FAULT_TEXTS | _LATE_TEXTS if step.is_late else _FAULT_TEXTS
             text += f"\n      FAULT: {texts[step.fault]}"
         return text
 
 
 def application_frames(frame: FrameType | None) -> Iterator[FrameType]:
     """Yield the application's frames between `frame` and `explore`, innermost first."""
-    while frame is not None and frame.f_globals.get("__name__") != _SEARCH_MODULE:
+    while frame is not None:
+        if frame.f_globals.get("__name__") == _SEARCH_MODULE and frame.f_code.co_name != "point":
+            return
         if _is_application(frame):
             yield frame
         frame = frame.f_back
 
 
-def calling_line(frame: FrameType | None) -> str:
-    """Return the file and line of the application's innermost frame, or "" if there is none."""
-    caller = next(application_frames(frame), None)
-    return f"{Path(caller.f_code.co_filename).name}:{caller.f_lineno}" if caller else ""
+def calling_line(frame: FrameType | None, depth: int) -> str:
+    """Return the file and line of the application's `depth` innermost frames, if it has any."""
+    return " from ".join(
+        f"{Path(caller.f_code.co_filename).name}:{caller.f_lineno}"
+        for caller in islice(application_frames(frame), depth)
+    )
+
+
+def format_arguments(args: Sequence[object], kwargs: Mapping[str, object]) -> str:
+    """Return the arguments of a wrapped call, with long values shortened."""
+    named = [f"{name}={format_value(value)}" for name, value in kwargs.items()]
+    return ", ".join([*map(format_value, args), *named])
+
+
+def format_value(value: object) -> str:
+    """Return a short `repr` of a value."""
+    return _REPR.repr(value)
 
 
 def describe_error(error: BaseException | None, stop_reason: str) -> str:
@@ -152,6 +189,17 @@ def _is_application(frame: FrameType) -> bool:
     package = frame.f_globals.get("__name__", "").partition(".")[0]
     is_library = package in sys.stdlib_module_names or "site-packages" in frame.f_code.co_filename
     return package != "bitnexus" and not is_library
+
+
+def _format_call(step: CallStep) -> str:
+    text = f"{step.name}({_request_arguments(step.request)})"
+    if step.name == "submit_prepared" and step.request.method == "GET":
+        text = f"submit_prepared checks the signatures for {_request_arguments(step.request)}"
+    if step.request.method != "GET" and not is_write(step.request):
+        text += " as a dry run"
+    if step.response is not None:
+        text += f" -> {_result(step.response)}"
+    return text
 
 
 def _text_ids(request: Request) -> Iterator[tuple[str, str]]:

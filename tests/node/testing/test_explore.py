@@ -279,7 +279,7 @@ def test_a_job_that_never_ends_is_reported_even_if_the_test_catches_that(job, mo
 
     monkeypatch.setattr(injection, "MAX_STEPS", 60)
     failure = failure_of(test)
-    assert "A job did not end within 60 ledger calls and restarts" in str(failure)
+    assert "A job did not end within 60 calls, points and restarts" in str(failure)
     assert len(str(failure).splitlines()) < 45
 
 
@@ -367,7 +367,7 @@ def test_a_test_that_differs_between_runs_is_reported():
 
 @pytest.mark.parametrize("test", [lambda ledger, _: open_accounts(ledger), lambda _, r: r.job(int)])
 def test_a_test_without_a_job_that_calls_the_ledger_is_reported(test):
-    assert "tests nothing, because no job called its ledger" in str(failure_of(test))
+    assert "tests nothing, because no job made a call that can fail" in str(failure_of(test))
 
 
 def test_a_replay_passes_only_if_its_faults_happened():
