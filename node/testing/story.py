@@ -187,7 +187,10 @@ def describe_error(error: BaseException | None, stop_reason: str) -> str:
 
 def _is_application(frame: FrameType) -> bool:
     package = frame.f_globals.get("__name__", "").partition(".")[0]
-    is_library = package in sys.stdlib_module_names or "site-packages" in frame.f_code.co_filename
+    path = frame.f_code.co_filename
+    if path.startswith("<"):  # generated code, as in SQLAlchemy
+        path = str(getattr(sys.modules.get(package), "__file__", ""))
+    is_library = package in sys.stdlib_module_names or "site-packages" in path
     return package != "bitnexus" and not is_library
 
 

@@ -115,8 +115,7 @@ def outcome(seed):
         return f"passed {explore(test, faults=rng.choice([0, 1, 1, 1, 2]), max_runs=300)}"
     except AssertionError as error:
         found = re.findall(r'failed in run \d+|replay=".*"|incomplete.* remain', str(error))
-        assert found, error
-        return " ".join(found)
+        return " ".join(found) or str(error)
 
 
 if __name__ == "__main__":
