@@ -8,10 +8,16 @@ from contextlib import ExitStack, contextmanager, suppress
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from bitnexus.node.testing.faults import RunStopped, WorkerCrash
-
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+
+class WorkerCrash(BaseException):
+    """The worker's process dies. `except Exception` does not catch this."""
+
+
+class RunStopped(BaseException):
+    """Interrupts a run that does not end."""
 
 
 @contextmanager
@@ -42,9 +48,12 @@ def confined_crashes() -> Iterator[None]:
         yield
 
 
-def release_variables(error: BaseException) -> None:
-    """Free the variables in a traceback, because a connection among them can hold a lock."""
-    traceback.clear_frames(error.__traceback__)
-    for frame, _ in traceback.walk_tb(error.__traceback__):
-        _ = frame.f_locals  # before Python 3.13, this updates the copy that `locals()` has made
+def release_variables(*errors: BaseException | None) -> None:
+    """Free the variables in tracebacks. This closes their connections, and so releases locks."""
+    for error in errors:
+        for frame, _ in traceback.walk_tb(error.__traceback__ if error else None):
+            if gc.is_tracked(frame):  # it has ended; `clear` would close a suspended coroutine
+                with suppress(RuntimeError):
+                    frame.clear()
+                    _ = frame.f_locals  # before Python 3.13, this empties the copy of `locals()`
     gc.collect()

@@ -7,7 +7,6 @@ ledger and follows a plan. A passing run yields the plans that deviate once more
 from __future__ import annotations
 
 import asyncio
-import gc
 import heapq
 import inspect
 import signal
@@ -195,8 +194,6 @@ class Run:
             while True:
                 with Worker(self._injector, job) as worker:
                     result = _not_awaitable(job.function())
-                if worker.has_crashed:
-                    gc.collect()  # closes the worker's connections, as the end of a process does
                 if not self._on_loop(self._injector.restart(worker)):
                     return result
         finally:
@@ -217,9 +214,6 @@ class Run:
                     if inspect.isawaitable(result):
                         worker.task = asyncio.ensure_future(result)
                         result = await worker.task
-                if worker.has_crashed:
-                    await asyncio.sleep(0)  # until it yields, this task refers to the exception
-                    gc.collect()
                 if not await self._injector.restart(worker):
                     return result
         finally:

@@ -32,6 +32,7 @@ from bitnexus.node.client.errors import (
 from bitnexus.node.client.retrying import Attempts, Failure, OutOfTimeError
 from bitnexus.node.protocol.problem_kinds import ProblemKind, make_problem
 from bitnexus.node.testing.choices import CRASHES, EXECUTED, LATE, REDELIVER, Fault
+from bitnexus.node.testing.crashes import RunStopped, WorkerCrash, release_variables
 from bitnexus.node.testing.ledger import calling_thread
 from bitnexus.node.testing.scheduler import Scheduler
 from bitnexus.node.testing.story import CallStep, Story, calling_line
@@ -57,14 +58,6 @@ is_in_fake: Final = ContextVar("bitnexus_is_in_fake", default=False)
 """True within a wrapped method. A fake represents another process, so its steps have no faults."""
 
 
-class WorkerCrash(BaseException):
-    """The worker's process dies. `except Exception` does not catch this."""
-
-
-class RunStopped(BaseException):
-    """Interrupts a run that does not end."""
-
-
 class Worker:
     """One attempt at a job. As a context manager, it suppresses the errors that cause a restart."""
 
@@ -76,6 +69,7 @@ class Worker:
         self.has_crashed = False
         self.calls_after_crash = 0
         self.must_restart = False
+        self._crash: WorkerCrash | None = None
         self.injected: list[tuple[type, object]] = []
         """The class and arguments of each wrapped call's fault. asyncio copies a TimeoutError."""
         self.faults: list[Fault | None] = []
@@ -91,7 +85,9 @@ class Worker:
         if isinstance(error, KeyboardInterrupt) or self.injector.stop_reason:
             return False
         self.must_restart = self.has_crashed or self._is_retryable(error)
-        self.task = None  # its exception refers to the job's variables
+        if self.has_crashed:
+            release_variables(self._crash, error)
+        self._crash = None
         if not self.must_restart:
             self._note_unretried(error)
         cause = None if self.has_crashed else error
@@ -104,7 +100,8 @@ class Worker:
             assert self.task is not None
             self.task.cancel()
         self.has_crashed = self.injector.has_crashed = True
-        raise WorkerCrash
+        self._crash = WorkerCrash()
+        raise self._crash
 
     def check_alive(self) -> None:
         """Fail a call after a crash, such as a call in `finally`, which a dead process never makes.

@@ -21,7 +21,7 @@ from bitnexus import (
     UnavailableError,
     UnknownOutcomeError,
 )
-from bitnexus.node.testing.faults import WorkerCrash
+from bitnexus.node.testing.crashes import WorkerCrash
 
 RETRYABLE = UnavailableError, UnknownOutcomeError
 

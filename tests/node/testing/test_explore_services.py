@@ -4,6 +4,7 @@ import asyncio
 import re
 import sqlite3
 import warnings
+import weakref
 from contextlib import closing, suppress
 from unittest.mock import AsyncMock, Mock
 
@@ -13,6 +14,7 @@ import pytest
 from fastapi import FastAPI, HTTPException
 
 from bitnexus import UnavailableError, UnknownOutcomeError, UsageError
+from bitnexus.node.testing.crashes import WorkerCrash
 from bitnexus.testing import explore
 
 with warnings.catch_warnings(action="ignore"):  # Starlette prefers the package httpx2
@@ -337,6 +339,34 @@ def test_a_rollback_that_a_crash_skips_gets_a_next_step():
             paid_once(lambda ledger: pay_or_roll_back(ledger, database))(ledger, run)
 
     assert "A crash skips `except Exception`" in report_of(test)
+
+
+def test_a_crash_frees_the_job_s_variables_but_spares_a_suspended_generator():
+    def test(_, run):
+        banks, errors = weakref.WeakSet(), []
+
+        def serve():
+            while True:
+                try:
+                    run.point("in the server")
+                except WorkerCrash as error:
+                    errors.append(error)  # as a logger or another thread can keep it
+                    yield error
+                else:
+                    yield None
+
+        def job():
+            assert not banks
+            bank = Bank()
+            bank.sent = bank  # a cycle, as in a session of SQLAlchemy
+            banks.add(bank)
+            if error := next(server):
+                raise error
+
+        server = serve()
+        run.job(job)
+
+    assert 3 == explore(test)
 
 
 @pytest.fixture
