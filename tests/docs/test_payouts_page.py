@@ -1,4 +1,4 @@
-"""Runs the code of docs/examples/payouts.md with FastAPI, SQLAlchemy, Celery, Django and tenacity."""
+"""Runs the code of docs/examples/payouts.md with the real libraries."""
 
 import re
 from unittest.mock import Mock, patch
@@ -19,7 +19,8 @@ from django.conf import settings
 from django.db import connection, transaction
 from bitnexus.testing import explore
 
-settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}})
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}
+settings.configure(DATABASES={"default": database})
 django.setup()
 seen = set()
 

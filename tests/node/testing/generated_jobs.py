@@ -11,7 +11,14 @@ from collections import Counter
 from contextlib import suppress
 from functools import partial
 
-from bitnexus import NewTransfer, NotFoundError, UnavailableError, UnknownOutcomeError
+from bitnexus import (
+    LedgerClientError,
+    NewTransfer,
+    NotFoundError,
+    UnavailableError,
+    UnknownOutcomeError,
+)
+from bitnexus.node.testing.faults import WorkerCrash
 from bitnexus.testing import explore
 
 KINDS = ("same id", "same id", "new id", "read", "lookup", "batch")
@@ -54,7 +61,7 @@ def work(steps):
         while True:
             try:
                 result = call()
-            except BaseException as error:  # noqa: BLE001 - the job handles it
+            except (LedgerClientError, WorkerCrash) as error:
                 call = steps.throw(error)
             else:
                 call = steps.send(result)
@@ -66,7 +73,7 @@ async def work_async(steps):
         while True:
             try:
                 result = await call()
-            except BaseException as error:  # noqa: BLE001 - the job handles it
+            except (LedgerClientError, WorkerCrash) as error:
                 call = steps.throw(error)
             else:
                 call = steps.send(result)
