@@ -16,7 +16,7 @@ _ASYNC_ROUTE: Final = (
 )
 _CRASH: Final = (
     "A crash skips `except Exception`. If your code rolls back or releases a lock only there, use "
-    "`with` or `finally`, because the next attempt reuses the connection, unlike a new process."
+    "`with` or `finally`, because the crashed worker's connection can outlive the crash here."
 )
 
 
