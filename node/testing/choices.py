@@ -30,6 +30,7 @@ class Fault(StrEnum):
 
 
 CRASHES: Final = frozenset({Fault.CRASH_BEFORE, Fault.CRASH_AFTER})
+ERRORS: Final = frozenset({Fault.UNAVAILABLE, Fault.LOST_REQUEST, Fault.LOST_RESPONSE})
 EXECUTED: Final = frozenset({None, Fault.LOST_RESPONSE, Fault.CRASH_AFTER})
 """The choices with which a call takes effect at once."""
 REDELIVER: Final = "redeliver"

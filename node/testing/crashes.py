@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import gc
 import traceback
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from importlib import import_module
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
+from unittest.mock import patch
 
 
 class WorkerCrash(BaseException):
@@ -20,13 +17,17 @@ class RunStopped(BaseException):
     """Interrupts a run that does not end."""
 
 
-@contextmanager
-def confined_crashes() -> Iterator[None]:
-    """Keep an open `TestClient` alive, and make the garbage collection after a crash cheap.
+def protect_test_clients() -> AbstractContextManager[object]:
+    """Return a context in which a crash does not end an open `TestClient`.
 
     Starlette's `TestClient` runs requests in an AnyIO portal. The portal passes a BaseException to
     the caller, but then raises it again and ends. AnyIO has no public way to prevent that.
     """
+    try:
+        portal = import_module("anyio.from_thread").BlockingPortal
+        call = portal._call_func  # noqa: SLF001 - see above
+    except (ImportError, AttributeError):
+        return nullcontext()
 
     async def call_and_survive(*args: object, **kwargs: object) -> None:
         try:
@@ -37,23 +38,14 @@ def confined_crashes() -> Iterator[None]:
                 return
             raise
 
-    with ExitStack() as stack:
-        with suppress(ImportError, AttributeError):
-            portal = import_module("anyio.from_thread").BlockingPortal
-            call = portal._call_func  # noqa: SLF001 - see above
-            portal._call_func = call_and_survive  # noqa: SLF001 - see above
-            stack.callback(setattr, portal, "_call_func", call)
-        gc.freeze()  # a collection then visits only the objects that the search has created
-        stack.callback(gc.unfreeze)
-        yield
+    return patch.object(portal, "_call_func", call_and_survive)
 
 
-def release_variables(*errors: BaseException | None) -> None:
-    """Free the variables in tracebacks. This closes their connections, and so releases locks."""
-    for error in errors:
-        for frame, _ in traceback.walk_tb(error.__traceback__ if error else None):
-            if gc.is_tracked(frame):  # it has ended; `clear` would close a suspended coroutine
-                with suppress(RuntimeError):
-                    frame.clear()
-                    _ = frame.f_locals  # before Python 3.13, this empties the copy of `locals()`
+def release_variables(error: BaseException) -> None:
+    """Free the variables in a traceback. This closes their connections, and so releases locks."""
+    for frame, _ in traceback.walk_tb(error.__traceback__):
+        if gc.is_tracked(frame):  # it has ended; `clear` would close a suspended coroutine
+            with suppress(RuntimeError):
+                frame.clear()
+                _ = frame.f_locals  # before Python 3.13, this empties the copy of `locals()`
     gc.collect()

@@ -7,8 +7,10 @@ ledger and follows a plan. A passing run yields the plans that deviate once more
 from __future__ import annotations
 
 import asyncio
+import gc
 import heapq
 import inspect
+import re
 import signal
 import sys
 import threading
@@ -21,8 +23,8 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 from bitnexus.node.client.errors import UsageError
 from bitnexus.node.client.threads import ThreadCall
-from bitnexus.node.testing.advice import next_steps
 from bitnexus.node.testing.choices import (
+    REDELIVER,
     Choices,
     count_faults,
     count_switches,
@@ -30,12 +32,12 @@ from bitnexus.node.testing.choices import (
     format_plan,
     parse_plan,
 )
-from bitnexus.node.testing.crashes import confined_crashes, release_variables
-from bitnexus.node.testing.faults import Injector, QueueOptions, Worker
+from bitnexus.node.testing.crashes import protect_test_clients, release_variables
+from bitnexus.node.testing.faults import Injector, Worker
 from bitnexus.node.testing.ledger import AsyncMemoryLedger, MemoryLedger
 from bitnexus.node.testing.scheduler import Job, Timing
 from bitnexus.node.testing.services import Services
-from bitnexus.node.testing.story import application_frames, describe_error
+from bitnexus.node.testing.story import CRASH_ADVICE, application_frames, describe_error
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
@@ -86,15 +88,22 @@ def explore(
         raise UsageError(f"redeliver must be True or False, not {redeliver!r}")
     errors: tuple[Any, ...] = retry_on if isinstance(retry_on, tuple) else (retry_on,)
     if not all(inspect.isclass(kind) and issubclass(kind, Exception) for kind in errors):
-        raise UsageError(f"retry_on must be a tuple of subclasses of Exception, not {retry_on!r}")
+        raise UsageError(
+            f"retry_on must be an Exception class or a tuple of them, not {retry_on!r}"
+        )
     if inspect.iscoroutinefunction(test) and asyncio._get_running_loop():  # noqa: SLF001 - exported by asyncio
         raise UsageError("`explore` runs its own event loop: call it from a plain `def` function")
-    with closing(asyncio.Runner(loop_factory=asyncio.new_event_loop)) as runner, confined_crashes():
-        search = _Search(test, runner, QueueOptions(redeliver, errors))
-        if replay is None:
-            return search.run_all(faults, max_runs)
-        search.replay(parse_plan(replay))
-        return 1
+    plan = None if replay is None else parse_plan(replay)
+    if plan and REDELIVER in plan.values() and not redeliver:
+        raise UsageError(f'replay="{replay}" needs `redeliver=True`')
+    runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+    search = _Search(test, runner, partial(Injector, redeliver=redeliver, retry_on=errors))
+    try:
+        with closing(runner), protect_test_clients():
+            return search.run_all(faults, max_runs) if plan is None else search.replay(plan)
+    finally:
+        if search.has_crashed:
+            gc.collect()  # a crashed worker's connection must not keep its locks in the next test
 
 
 class Run:
@@ -131,10 +140,10 @@ class Run:
         self,
         fake: object,
         *,
-        unknown: Callable[..., Exception] = TimeoutError,
-        refused: Callable[..., Exception] = ConnectionRefusedError,
+        unknown: Callable[[str], Exception] = TimeoutError,
+        refused: Callable[[str], Exception] = ConnectionRefusedError,
     ) -> Any:  # noqa: ANN401 - has the attributes of `fake`
-        """Return a proxy that gives each method of `fake`, or a function, the faults of a write.
+        """Return a proxy that gives the faults of a write to `fake` and its nested methods.
 
         In a job, a call can raise `refused` without an effect, or `unknown` with or without its
         effect. The worker can also crash before or after the call.
@@ -157,11 +166,10 @@ class Run:
         if isinstance(ledger, MemoryLedger):
             thread, _ = ledger._reach()  # noqa: SLF001 - our own
             self._on_loop = thread.call
-            self._services = Services(injector, thread.loop, thread.call)
+            self._services = Services(injector, thread.loop)
             ledger = ledger._client  # noqa: SLF001 - our own
         else:
-            loop, submit = asyncio.get_running_loop(), asyncio.run_coroutine_threadsafe
-            self._services = Services(injector, loop, lambda work: submit(work, loop).result())
+            self._services = Services(injector, asyncio.get_running_loop())
         ledger._cluster.injector = injector  # noqa: SLF001 - our own
         return self
 
@@ -192,9 +200,10 @@ class Run:
         try:
             self._on_loop(self._injector.scheduler.wait_for_turn(job))
             while True:
+                result = None
                 with Worker(self._injector, job) as worker:
                     result = _not_awaitable(job.function())
-                if not self._on_loop(self._injector.restart(worker)):
+                if not self._on_loop(self._injector.restart(worker, result)):
                     return result
         finally:
             self._on_loop(self._injector.finish(job))
@@ -209,12 +218,13 @@ class Run:
         try:
             await self._injector.scheduler.wait_for_turn(job)
             while True:
+                result = None
                 with Worker(self._injector, job) as worker:
                     result = job.function()
                     if inspect.isawaitable(result):
                         worker.task = asyncio.ensure_future(result)
                         result = await worker.task
-                if not await self._injector.restart(worker):
+                if not await self._injector.restart(worker, result):
                     return result
         finally:
             await self._injector.finish(job)
@@ -223,9 +233,9 @@ class Run:
 class _Outcome:
     """The choices and the story of a run. As a context manager, it stores the run's error."""
 
-    def __init__(self, plan: Plan, timing: Timing, options: QueueOptions) -> None:
-        self.choices = Choices(plan)
-        self.injector = Injector(self.choices, timing, options)
+    def __init__(self, injector: Injector) -> None:
+        self.choices = injector.choices
+        self.injector = injector
         self.error: BaseException | None = None
 
     def __enter__(self) -> Self:
@@ -244,9 +254,13 @@ class _Search:
     """The runs of one test. They share an event loop, to which the application may bind objects."""
 
     def __init__(
-        self, test: Callable[[Any, Run], Any], runner: asyncio.Runner, options: QueueOptions
+        self,
+        test: Callable[[Any, Run], Any],
+        runner: asyncio.Runner,
+        new_injector: Callable[[Choices, Timing], Injector],
     ) -> None:
-        self._options = options
+        self.has_crashed = False
+        self._new_injector = new_injector
         self._test = test
         self._name = _name_of(test)
         self._runner = runner
@@ -265,7 +279,7 @@ class _Search:
                     entry = injected, switches, next(order), plan, outcome.choices.points
                     heapq.heappush(queue, entry)
             if not queue:
-                self._check_repeats(first, outcome)
+                self._check_repeats(first)
                 return runs
             injected, _, _, plan, expected = heapq.heappop(queue)
             if runs == max_runs:
@@ -276,16 +290,14 @@ class _Search:
                 )
             outcome = self._run(plan)
             runs += 1
-            if outcome.error is not None and outcome.injector.has_crashed:
-                release_variables(outcome.error)
             if outcome.has_failed and not outcome.injector.stop_reason:
-                self._check_repeats(first, outcome)
+                self._check_repeats(first)
             if not outcome.has_failed:
                 self._compare(expected[: max(plan) + 1], outcome.choices.points[: max(plan) + 1])
             self._check(outcome, runs)
 
-    def replay(self, plan: Plan) -> None:
-        """Run one plan without a timeout, so that a debugger can pause it."""
+    def replay(self, plan: Plan) -> int:
+        """Run one plan without a timeout, so that a debugger can pause it. Return 1."""
         outcome = self._run(plan, timeout_s=0)
         self._check(outcome, 1)
         if not outcome.choices.has_followed_plan():
@@ -293,9 +305,10 @@ class _Search:
                 f'{self._name} no longer makes the calls of replay="{format_plan(plan)}". '
                 "Remove `replay` to search again."
             )
+        return 1
 
     def _run(self, plan: Plan, timeout_s: float | None = None) -> _Outcome:
-        outcome = _Outcome(plan, self._timing, self._options)
+        outcome = _Outcome(self._new_injector(Choices(plan), self._timing))
         timeout_s = RUN_TIMEOUT_S if timeout_s is None else timeout_s
         stop = partial(outcome.injector.stop, f"The run did not end within {timeout_s:g} s.")
         with outcome, _alarm(timeout_s, stop):
@@ -310,6 +323,10 @@ class _Search:
                 with MemoryLedger() as ledger:
                     run = Run()._attach(ledger, outcome.injector)  # noqa: SLF001 - our own
                     _check_result(_not_awaitable(self._test(ledger, run)))
+        self.has_crashed |= outcome.injector.story.has_crashed
+        was_interrupted = outcome.injector.story.has_crashed or outcome.injector.stop_reason
+        if outcome.error is not None and was_interrupted and timeout_s:
+            release_variables(outcome.error)  # a replay keeps them for the debugger
         return outcome
 
     async def _run_async(self, injector: Injector) -> None:
@@ -330,29 +347,33 @@ class _Search:
                 f"{self._name} failed in run {number}, with {faults}:",
                 injector.story.format(),
                 describe_error(outcome.error, injector.stop_reason),
-                *self._advise(outcome),
+                injector.story.retry_advice(),
+                self._crash_advice(outcome),
                 f'To repeat only this run, pass replay="{format_plan(plan)}" to `explore`.',
             ]
             raise AssertionError("\n\n".join(filter(None, paragraphs))) from outcome.error
-        can_redeliver = self._options.redeliver and injector.story.job_names
-        if not plan and not injector.story.has_calls() and not can_redeliver:
+        if not plan and not injector.story.has_calls():
             raise AssertionError(
                 f"{self._name} tests nothing, because no job made a call that can fail. Pass your "
-                "code to `run.job`, let the code use the test's `ledger`, and await each async "
-                "call. Event streams have no faults, so a job that only reads events needs "
-                "`run.point` or `redeliver=True`."
+                "code to `run.job`, let the code use the test's `ledger` or a fake from "
+                "`run.wrap`, and await each async call. If a job only reads events, which have no "
+                "faults, give it a `run.point`."
             )
 
-    def _advise(self, outcome: _Outcome) -> Iterator[str]:
-        is_async = inspect.iscoroutinefunction(self._test)
-        return next_steps(outcome.injector, outcome.error, is_async=is_async)
+    def _crash_advice(self, outcome: _Outcome) -> str:
+        """Return the next step if the run may have met a crashed worker's transaction or lock."""
+        is_blocked = outcome.injector.stop_reason or re.search(r"\block", str(outcome.error))
+        applies = outcome.injector.story.may_skip_rollback or (self.has_crashed and is_blocked)
+        return CRASH_ADVICE if applies else ""
 
-    def _check_repeats(self, first: _Outcome, last: _Outcome) -> None:
+    def _check_repeats(self, first: _Outcome) -> None:
         """Repeat the first run. State that leaks between runs could cause or hide a failure."""
         again = self._run({})
         if again.has_failed:
             error = self._differs("the first run passed, but failed when it was repeated")
-            raise AssertionError("\n\n".join([str(error), *self._advise(last)])) from again.error
+            if self.has_crashed:
+                error = AssertionError(f"{error}\n\n{CRASH_ADVICE}")
+            raise error from again.error
         self._compare(first.choices.points, again.choices.points)
 
     def _compare(self, expected: list[Point], found: list[Point]) -> None:

@@ -23,16 +23,11 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 import msgspec
 from msgspec.structs import replace
 
-from bitnexus.node.client.errors import (
-    BatchError,
-    LedgerClientError,
-    UnavailableError,
-    UnknownOutcomeError,
-)
+from bitnexus.node.client.errors import BatchError, UnavailableError, UnknownOutcomeError
 from bitnexus.node.client.retrying import Attempts, Failure, OutOfTimeError
 from bitnexus.node.protocol.problem_kinds import ProblemKind, make_problem
-from bitnexus.node.testing.choices import CRASHES, EXECUTED, LATE, REDELIVER, Fault
-from bitnexus.node.testing.crashes import RunStopped, WorkerCrash, release_variables
+from bitnexus.node.testing.choices import CRASHES, ERRORS, EXECUTED, LATE, REDELIVER, Fault
+from bitnexus.node.testing.crashes import RunStopped, WorkerCrash
 from bitnexus.node.testing.ledger import calling_thread
 from bitnexus.node.testing.scheduler import Scheduler
 from bitnexus.node.testing.story import CallStep, Story, calling_line
@@ -51,11 +46,8 @@ if TYPE_CHECKING:
 MAX_STEPS: Final = 1_000
 """The limit on the steps and the restarts of all jobs of a run."""
 _MAX_CALLS_AFTER_CRASH: Final = 100
-_ERRORS: Final = frozenset({Fault.UNAVAILABLE, Fault.LOST_REQUEST, Fault.LOST_RESPONSE})
 _BATCH_FIELDS: Final = ("operations", "transfers", "transactions")
 _worker: Final[ContextVar[Worker | None]] = ContextVar("bitnexus_worker", default=None)
-is_in_fake: Final = ContextVar("bitnexus_is_in_fake", default=False)
-"""True within a wrapped method. A fake represents another process, so its steps have no faults."""
 
 
 class Worker:
@@ -69,11 +61,11 @@ class Worker:
         self.has_crashed = False
         self.calls_after_crash = 0
         self.must_restart = False
-        self._crash: WorkerCrash | None = None
         self.injected: list[tuple[type, object]] = []
-        """The class and arguments of each wrapped call's fault. asyncio copies a TimeoutError."""
-        self.faults: list[Fault | None] = []
-        """The fault of each call."""
+        """The class and `args` of each error that was injected into a wrapped call.
+
+        Errors are compared by value, because asyncio copies a TimeoutError between threads.
+        """
 
     def __enter__(self) -> Self:
         self._token = _worker.set(self)
@@ -86,10 +78,7 @@ class Worker:
             return False
         self.must_restart = self.has_crashed or self._is_retryable(error)
         if self.has_crashed:
-            release_variables(self._crash, error)
-        self._crash = None
-        if not self.must_restart:
-            self._note_unretried(error)
+            self.injector.story.note_crash(error)
         cause = None if self.has_crashed else error
         self.injector.story.add_ending(self.job.number, cause, must_restart=self.must_restart)
         return self.must_restart
@@ -99,9 +88,8 @@ class Worker:
         if not self.has_crashed and self.task not in {None, asyncio.current_task()}:
             assert self.task is not None
             self.task.cancel()
-        self.has_crashed = self.injector.has_crashed = True
-        self._crash = WorkerCrash()
-        raise self._crash
+        self.has_crashed = True
+        raise WorkerCrash
 
     def check_alive(self) -> None:
         """Fail a call after a crash, such as a call in `finally`, which a dead process never makes.
@@ -122,29 +110,14 @@ class Worker:
         return next(filter(None, lines), "")
 
     def _is_retryable(self, error: object) -> bool:
-        is_injected = isinstance(error, Exception) and (type(error), error.args) in self.injected
-        if is_injected or isinstance(error, self.injector.options.retry_on):
-            return True
-        if isinstance(error, BatchError):
-            return any(map(self._is_retryable, error.outcomes))
         if isinstance(error, BaseExceptionGroup):
             return all(map(self._is_retryable, error.exceptions))
-        return isinstance(error, UnavailableError | UnknownOutcomeError)
-
-    def _note_unretried(self, error: BaseException | None) -> None:
-        if error is None or isinstance(error, AssertionError):
-            if any(self.faults[-1:]):
-                self.injector.unretried[self.job.number] = None
-        elif any(self.faults) and not isinstance(error, LedgerClientError):
-            self.injector.unretried[self.job.number] = type(error).__name__
-
-
-@dataclass(frozen=True)
-class QueueOptions:
-    """The further reasons for which a job runs again."""
-
-    redeliver: bool
-    retry_on: tuple[type[Exception], ...]
+        if isinstance(error, BatchError) and any(map(self._is_retryable, error.outcomes)):
+            return True
+        if isinstance(error, AssertionError) or not isinstance(error, Exception):
+            return False
+        retried = UnavailableError, UnknownOutcomeError, *self.injector.retry_on
+        return isinstance(error, retried) or (type(error), error.args) in self.injected
 
 
 @dataclass(eq=False)
@@ -158,12 +131,12 @@ class _InFlight:
 class Injector:
     """Receives the calls of all clients of one ledger. Its coroutines run on the ledger's loop."""
 
-    def __init__(self, choices: Choices, timing: Timing, options: QueueOptions) -> None:
+    def __init__(
+        self, choices: Choices, timing: Timing, *, redeliver: bool, retry_on: tuple[type, ...]
+    ) -> None:
         self.choices = choices
-        self.options = options
-        self.has_crashed = False
-        self.unretried: dict[int, str | None] = {}
-        """For each job that ended after a failed call, its error's name, or None if it returned."""
+        self.retry_on = retry_on
+        self._redeliver = redeliver
         self.story = Story()
         self.scheduler = Scheduler(choices, self.story, timing)
         self.workers: dict[Job, Worker] = {}
@@ -177,21 +150,19 @@ class Injector:
     def stop(self, reason: str) -> NoReturn:
         """Fail the run, even if the test catches the exception."""
         self.stop_reason = self.stop_reason or reason
-        for job in self.scheduler.jobs:
-            job.calls = asyncio.Lock()  # the alarm can interrupt the release of the old lock
         raise RunStopped(self.stop_reason)
 
-    async def restart(self, worker: Worker) -> bool:
+    async def restart(self, worker: Worker, result: object) -> bool:
         """Return False if the worker's job has ended. Otherwise wait until it may run again."""
         job = worker.job
         if not worker.must_restart:
-            if not self.options.redeliver:
+            self.story.note_result(result)
+            if not self._redeliver:
                 return False
             await self.scheduler.wait_for_turn(job)
             if not self.choices.choose(f"the end of job {job.number}", [REDELIVER]):
                 return False
             self.story.add_event(job.number, "is delivered again after a lost acknowledgement")
-            self.unretried.pop(job.number, None)
         self._count_step()
         await self.scheduler.step(job, "before its restart")
         return True
@@ -207,8 +178,6 @@ class Injector:
 
     def current_worker(self) -> Worker | None:
         """Return the worker to which the calling code belongs, or None outside a job."""
-        if is_in_fake.get():
-            return None
         worker = _worker.get()
         if worker is None and (running := self.scheduler.running):
             worker = self.workers.get(running)  # a job's own threads do not inherit its context
@@ -231,14 +200,12 @@ class Injector:
         choice = self.choices.choose(subject, _possible_faults(step))
         step.fault = Fault(choice) if choice else None
         self.story.steps.append(step)
-        if not step.is_point:
-            worker.faults.append(step.fault)
 
     async def end(self, worker: Worker, step: Step, *, can_wait: bool = True) -> None:
         """Crash the worker if that is the step's fault. After a response, let other jobs run."""
         if step.fault in CRASHES:
             worker.crash()
-        if can_wait and step.fault not in _ERRORS:
+        if can_wait and step.fault not in ERRORS:
             await self.scheduler.step(worker.job, f"after {step.place}")
 
     async def exchange(
@@ -278,7 +245,7 @@ class Injector:
             self._in_flight.append(_InFlight(nodes, step, self._received))
         if fault is Fault.PARTIAL_BATCH:
             self._received += 1
-        if fault in _ERRORS:
+        if fault in ERRORS:
             detail = f"`explore` injected the fault {fault}"
             raise OutOfTimeError(Failure(detail, may_be_recorded=fault is not Fault.UNAVAILABLE))
 
@@ -301,7 +268,10 @@ class Injector:
     def _count_step(self) -> None:
         self._steps += 1
         if self.stop_reason or self._steps > MAX_STEPS:
-            self.stop(f"A job did not end within {MAX_STEPS:,} calls, points and restarts.")
+            self.stop(
+                f"A job did not end within {MAX_STEPS:,} calls, points and restarts. "
+                "If it waits for a lock in a fake service, let that lock expire."
+            )
 
 
 def _is_same(request: Request, other: Request) -> bool:

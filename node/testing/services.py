@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 from contextlib import nullcontext, suppress
+from enum import Enum
 from functools import partial, update_wrapper
+from types import ModuleType, SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from bitnexus.node.client.errors import UsageError
 from bitnexus.node.testing.choices import EXECUTED, Fault
-from bitnexus.node.testing.faults import is_in_fake
 from bitnexus.node.testing.story import Step, format_arguments, format_value
 
 if TYPE_CHECKING:
@@ -23,61 +25,49 @@ if TYPE_CHECKING:
     from bitnexus.node.testing.faults import Injector, Worker
 
 __tracebackhide__ = True
-ErrorFactory: TypeAlias = "Callable[..., Exception]"
+ErrorFactory: TypeAlias = "Callable[[str], Exception]"
 _MESSAGE: Final = "`explore` injected this fault"
+_FORWARDED: Final = (
+    *("__exit__", "__aexit__", "__eq__", "__hash__", "__repr__", "__str__", "__bool__"),
+    *("__len__", "__iter__", "__contains__", "__getitem__", "__setitem__", "__delitem__"),
+)
+"""The special methods that a proxy passes to its fake, without faults."""
 
 
 class Services:
     """Passes steps from any thread or event loop to the injector on the ledger's loop."""
 
-    def __init__(
-        self,
-        injector: Injector,
-        loop: asyncio.AbstractEventLoop,
-        block: Callable[[Coroutine[Any, Any, None]], object],
-    ) -> None:
-        """`block` runs a coroutine on `loop`, and blocks the calling thread until it ends."""
+    def __init__(self, injector: Injector, loop: asyncio.AbstractEventLoop) -> None:
         self._injector = injector
         self._loop = loop
-        self._block = block
 
     def point(self, name: str) -> Awaitable[None]:
         """Let the worker crash or be suspended. On the ledger's loop, only `await` can suspend."""
         if (worker := self._injector.current_worker()) is None:
             return _Suspension(None)
         step = Step(worker.job.number, worker.calling_line(depth=2), name, is_point=True)
-        _complete(self._pass(self._injector.begin, worker, step, is_async=False))
-        _complete(self._pass(self._injector.end, worker, step, is_async=False))
+        _complete(self._run_on_loop(self._injector.begin, worker, step, is_async=False))
+        _complete(self._run_on_loop(self._injector.end, worker, step, is_async=False))
         if not self._is_on_loop():
             return _Suspension(None)
-        return _Suspension(lambda: self._pass(self._injector.end, worker, step, is_async=True))
+        return _Suspension(
+            lambda: self._run_on_loop(self._injector.end, worker, step, is_async=True)
+        )
 
     def wrap(self, fake: object, unknown: ErrorFactory, refused: ErrorFactory) -> object:
         """Return a proxy whose methods have faults. Raises UsageError."""
         for kind in (unknown, refused):
             _make_error(kind)
-
-        owner = getattr(fake, "__name__", type(fake).__name__)
-        wrap_method = partial(self._wrap_method, unknown, refused)
-
-        class Proxy:
-            def __getattr__(self, name: str) -> object:
-                value = getattr(fake, name)
-                is_method = callable(value) and not inspect.isclass(value)
-                return wrap_method(f"{owner}.{name}", value) if is_method else value
-
-            def __setattr__(self, name: str, value: object) -> None:
-                setattr(fake, name, value)
-
-        return wrap_method(owner, fake) if inspect.isroutine(fake) else Proxy()
+        name = getattr(fake, "__name__", type(fake).__name__)
+        return _proxy(fake, name, partial(self._wrap_method, unknown, refused))
 
     def _wrap_method(
         self, unknown: ErrorFactory, refused: ErrorFactory, name: str, method: Callable[..., Any]
     ) -> Callable[..., Any]:
-        is_async = inspect.iscoroutinefunction(method)
+        is_async = any(map(inspect.iscoroutinefunction, (method, type(method).__call__)))
 
         async def end(worker: Worker, step: Step) -> None:
-            await self._pass(self._injector.end, worker, step, is_async=is_async)
+            await self._run_on_loop(self._injector.end, worker, step, is_async=is_async)
             if step.fault is not None:
                 error = _make_error(refused if step.fault is Fault.UNAVAILABLE else unknown)
                 worker.injected.append((type(error), error.args))
@@ -89,7 +79,7 @@ class Services:
                 return await execute()
             step = Step(worker.job.number, worker.calling_line(), name)
             step.arguments = format_arguments(args, kwargs)
-            await self._pass(self._injector.begin, worker, step, is_async=is_async)
+            await self._run_on_loop(self._injector.begin, worker, step, is_async=is_async)
             result = None
             try:
                 if step.fault in EXECUTED:
@@ -105,27 +95,27 @@ class Services:
         wrapper = call if is_async else lambda *args, **kwargs: _complete(call(*args, **kwargs))
         return update_wrapper(wrapper, method, updated=())
 
-    async def _pass(
+    async def _run_on_loop(
         self,
-        half: Callable[..., Coroutine[Any, Any, None]],
+        phase: Callable[..., Coroutine[Any, Any, None]],
         worker: Worker,
         step: Step,
         *,
         is_async: bool,
     ) -> None:
-        """Run one half of a step on the loop. Without `is_async`, this coroutine never yields."""
+        """Run `Injector.begin` or `end` on the loop. Without `is_async`, this never yields."""
         can_wait = is_async or not self._is_on_loop()
 
         async def work() -> None:
             async with worker.job.calls if can_wait else nullcontext():
-                await half(worker, step, can_wait=can_wait)
+                await phase(worker, step, can_wait=can_wait)
 
         if self._is_on_loop():
             await work()
         elif is_async:
-            await asyncio.to_thread(self._block, work())
+            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(), self._loop))
         else:
-            self._block(work())
+            asyncio.run_coroutine_threadsafe(work(), self._loop).result()
 
     def _is_on_loop(self) -> bool:
         return asyncio._get_running_loop() is self._loop  # noqa: SLF001 - exported by asyncio
@@ -142,12 +132,47 @@ class _Suspension:
             yield from self._suspend().__await__()
 
 
+def _proxy(fake: Any, name: str, wrap_method: Callable[[str, Any], Any]) -> object:  # noqa: ANN401 - any object
+    """Return a proxy that passes each call of `fake` or of its attributes to `wrap_method`."""
+
+    def nested(value: object, path: str) -> object:
+        return value if _is_data(value) else _proxy(value, path, wrap_method)
+
+    class Proxy:
+        def __getattribute__(self, attribute: str) -> object:
+            value = getattr(fake, attribute)
+            return value if attribute.startswith("__") else nested(value, f"{name}.{attribute}")
+
+        def __setattr__(self, attribute: str, value: object) -> None:
+            setattr(fake, attribute, value)
+
+        def __call__(self, /, *args: object, **kwargs: object) -> object:
+            return wrap_method(name, fake)(*args, **kwargs)
+
+        def __enter__(self) -> object:
+            return nested(fake.__enter__(), name)
+
+        async def __aenter__(self) -> object:
+            return nested(await fake.__aenter__(), name)
+
+    for special in _FORWARDED:
+        if not inspect.isclass(fake) and hasattr(fake, special):
+            setattr(Proxy, special, staticmethod(getattr(fake, special)))
+    return wrap_method(name, fake) if inspect.isroutine(fake) else Proxy()
+
+
+def _is_data(value: object) -> bool:
+    """Return True for an exception class, an enum member or a value of the standard library."""
+    if inspect.isclass(value):
+        return issubclass(value, BaseException)
+    if callable(value) or isinstance(value, ModuleType | SimpleNamespace):
+        return False
+    package = type(value).__module__.partition(".")[0]
+    return package in sys.stdlib_module_names or isinstance(value, Enum)
+
+
 async def _execute(method: partial[Any], *, is_async: bool) -> object:
-    token = is_in_fake.set(True)
-    try:
-        result = await method() if is_async else method()
-    finally:
-        is_in_fake.reset(token)
+    result = await method() if is_async else method()
     if inspect.iscoroutine(result):
         result.close()
         raise UsageError(
@@ -166,11 +191,10 @@ def _complete(work: Coroutine[Any, Any, object]) -> object:
 
 
 def _make_error(kind: ErrorFactory) -> Exception:
-    for arguments in ([_MESSAGE], []):
-        with suppress(TypeError):
-            if isinstance(error := kind(*arguments), Exception):
-                return error
+    with suppress(TypeError):
+        if isinstance(error := kind(_MESSAGE), Exception):
+            return error
     raise UsageError(
-        "`unknown` and `refused` must be exception classes, or functions that return an "
-        f"exception, and must accept a message or no argument, unlike {kind!r}"
+        f"`unknown` and `refused` must be exception classes that accept a message, not {kind!r}. "
+        "For another class, pass a function, as in `lambda message: BankError(503)`."
     )

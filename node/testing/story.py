@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 import reprlib
 import sys
@@ -14,11 +15,12 @@ from urllib.parse import unquote
 
 import msgspec
 
+from bitnexus.node.client.errors import LedgerClientError, UsageError
 from bitnexus.node.client.http_calls import LEDGER_PATH
 from bitnexus.node.client.retrying import OutOfTimeError
 from bitnexus.node.protocol.input.identifiers import id_to_uuid
 from bitnexus.node.protocol.problem_kinds import TYPE_PREFIX, ProblemKind
-from bitnexus.node.testing.choices import Fault
+from bitnexus.node.testing.choices import ERRORS, Fault
 from bitnexus.node.testing.transport import is_write
 
 if TYPE_CHECKING:
@@ -42,6 +44,16 @@ _LATE_TEXTS: Final = {
 }
 _REFUSED_TEXT: Final = "the service refuses the call"
 _POINT_TEXT: Final = "the worker crashes"
+CRASH_ADVICE: Final = (
+    "A crash skips `except Exception`, and leaves the worker's connections open. Close them, roll "
+    "back and release locks with `with` or `finally`."
+)
+_ASYNC_ROUTE: Final = (
+    "An `async def` route that awaits the ledger needs an `async def` test. Instead of "
+    "`TestClient`, use `httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url=...)`."
+)
+_BUGS: Final = AssertionError, NameError, AttributeError, TypeError, LookupError, LedgerClientError
+"""A report never suggests a retry after these errors, because the retry could hide a bug."""
 _SHOWN_FIELDS: Final = (
     *("original", "account", "user_id", "kind", "prefix", "match", "from", "sources", "to"),
     *("amount", "up_to", "hold_s", "frozen", "through", "reference", "key", "id"),
@@ -90,6 +102,9 @@ class Story:
         self.requests: list[Request] = []
         """All requests, including those outside jobs. They reveal the text of each id."""
         self.steps: list[Step | str] = []
+        self.has_crashed = False
+        self.may_skip_rollback = False
+        self._retry_advice = ""
 
     def add_ending(self, job: int, error: BaseException | None, *, must_restart: bool) -> None:
         """Record the end of one attempt at a job."""
@@ -98,7 +113,33 @@ class Story:
         else:
             name = "UnavailableError" if isinstance(error, OutOfTimeError) else type(error).__name__
             ending = f"raises {name} and runs again" if must_restart else f"raises {name}"
+            if not must_restart and isinstance(error, Exception) and not isinstance(error, _BUGS):
+                self._retry_advice = (
+                    f"`run.job` does not retry {name}. If your queue or client retries it on "
+                    "purpose, name it in `retry_on`."
+                )
         self.add_event(job, ending)
+
+    def note_crash(self, error: BaseException | None) -> None:
+        """Record a crash, and whether it may have skipped `except Exception: rollback()`."""
+        self.has_crashed = True
+        for frame, _ in traceback.walk_tb(error.__traceback__ if error else None):
+            names = set(frame.f_code.co_names)
+            if _is_application(frame) and "Exception" in names and names & {"rollback", "release"}:
+                self.may_skip_rollback = True
+
+    def note_result(self, result: object) -> None:
+        """Record whether a job has returned an HTTP response with a server error."""
+        if (status := inspect.getattr_static(result, "status_code", None)) in range(500, 600):
+            self._retry_advice = (
+                f"A job returned the status {status}, so it did not run again. If your client "
+                "retries, call `raise_for_status()` in the job, and name its error in `retry_on`."
+            )
+
+    def retry_advice(self) -> str:
+        """Return the next step if a job may have converted an injected error."""
+        has_error = any(isinstance(step, Step) and step.fault in ERRORS for step in self.steps)
+        return self._retry_advice if has_error else ""
 
     def add_event(self, job: int, event: str) -> None:
         """Record a sentence whose subject is a job."""
@@ -181,7 +222,11 @@ def describe_error(error: BaseException | None, stop_reason: str) -> str:
         return stop_reason
     first_line = f"{type(error).__name__}: {error}".partition("\n")[0]
     text = stop_reason or first_line.removesuffix(": ")
-    frames = [pair for pair in traceback.walk_tb(error.__traceback__) if _is_application(pair[0])]
+    frames = list(traceback.walk_tb(error.__traceback__))
+    is_route = any(at.f_globals.get("__name__") == "starlette.testclient" for at, _ in frames)
+    if is_route and isinstance(error, TypeError | UsageError) and re.search("await|loop", text):
+        text = _ASYNC_ROUTE
+    frames = [pair for pair in frames if _is_application(pair[0])]
     return "".join([*traceback.StackSummary.extract(frames[-1:]).format(), text])
 
 

@@ -17,7 +17,6 @@ from bitnexus.node.api.http.read_limiter import ReadLimiter
 from bitnexus.node.api.http.service import Service
 from bitnexus.node.api.messages.reply import Reply
 from bitnexus.node.api.streams.events import EventFeed
-from bitnexus.node.client.errors import UsageError
 from bitnexus.node.client.http import AsyncioStream, HttpClient
 from bitnexus.node.client.retrying import Failure, HttpNodes, OutOfTimeError
 from bitnexus.node.testing.node import HOST, MemoryNode
@@ -88,12 +87,6 @@ class MemoryNodes(HttpNodes):
         service.reading = _NoReadLimit(service.api.fair)
         service.slow_requests.threshold_s = float("inf")  # tests can move the clock
         self._http = _MemoryHttpClient(service, token.text)
-
-    def check_use(self) -> asyncio.AbstractEventLoop:
-        """Return the client's loop. An explored test cannot create a client for another loop."""
-        if self._cluster.injector and self._home not in {None, asyncio.get_running_loop()}:
-            raise UsageError("the test's ledger works only on the event loop of `explore`")
-        return super().check_use()
 
     async def exchange(
         self, request: Request, attempts: Attempts, is_final: Callable[[Response], bool]

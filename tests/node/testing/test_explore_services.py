@@ -1,20 +1,27 @@
 """`explore` with fakes, points, queues, web frameworks and databases, and its reports' advice."""
 
 import asyncio
+import gc
 import re
 import sqlite3
+import sys
+import traceback
 import warnings
-import weakref
 from contextlib import closing, suppress
-from unittest.mock import AsyncMock, Mock
+from dataclasses import dataclass
+from enum import Enum
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, MagicMock, Mock, patch
 
 import httpx
 import psycopg
 import pytest
+from anyio.from_thread import BlockingPortal
 from fastapi import FastAPI, HTTPException
 
 from bitnexus import UnavailableError, UnknownOutcomeError, UsageError
-from bitnexus.node.testing.crashes import WorkerCrash
+from bitnexus.node.testing.crashes import release_variables
 from bitnexus.testing import explore
 
 with warnings.catch_warnings(action="ignore"):  # Starlette prefers the package httpx2
@@ -102,9 +109,11 @@ def test_only_redelivery_finds_an_effect_after_the_last_call():
 
     assert 6 == explore(email_is_sent_once, faults=1)
     assert 'replay="1:redeliver"' in report_of(email_is_sent_once, redeliver=True)
+    with pytest.raises(UsageError, match="needs `redeliver=True`"):
+        explore(email_is_sent_once, replay="1:redeliver")
 
 
-@pytest.mark.parametrize("unknown", [httpx.ReadTimeout, PaymentError, lambda: OSError(110, "x")])
+@pytest.mark.parametrize("unknown", [httpx.ReadTimeout, lambda _: PaymentError()])
 def test_a_job_runs_again_after_the_fault_of_a_wrapped_call(unknown):
     def test(_, run):
         bank = run.wrap(Bank(), unknown=unknown)
@@ -132,18 +141,14 @@ def test_the_error_of_a_fake_propagates_unless_it_is_lost():
     assert [TimeoutError, PaymentError] == errors
 
 
-def test_steps_outside_a_job_or_inside_a_fake_have_no_faults():
+def test_steps_outside_a_job_have_no_faults():
     earlier = []
 
-    def test(ledger, run):
-        def webhook():
-            run.point("inside the fake")
-            ledger.accounts_page()
-
+    def test(_, run):
         def job():
             for stale in earlier:
                 stale.point("of an earlier run")
-            run.wrap(webhook)()
+            bank.send(1)
 
         fake = Bank()
         bank = run.wrap(fake)
@@ -154,6 +159,106 @@ def test_steps_outside_a_job_or_inside_a_fake_have_no_faults():
         earlier.append(run)
 
     assert 6 == explore(test, faults=1)
+
+
+def test_a_job_that_a_fake_starts_has_faults():
+    def test(ledger, run):
+        run.wrap(paid_once(partial(pay, name=None)))(ledger, run)
+
+    assert 'replay="0:lost-response"' in report_of(test)
+
+
+def test_a_task_that_a_fake_runs_inline_has_faults():
+    def test(ledger, run):
+        done = []
+        delay = run.wrap(lambda ledger: done or done.append(pay(ledger, None)))
+        paid_once(delay)(ledger, run)
+
+    assert 'replay="1:lost-response"' in report_of(test)
+
+
+class Client:
+    def __init__(self, bank):
+        self.send = bank.send
+        self.v1 = SimpleNamespace(payouts=bank)
+        self.Payout = type("Payout", (), {"create": bank.send})
+        self.mock = MagicMock(**{"Payout.create.side_effect": bank.send})
+        self.partial = partial(bank.send)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        pass
+
+
+def send_within_with(client):
+    with client as entered:
+        entered.send(30)
+
+
+@pytest.mark.parametrize(
+    "send",
+    [
+        lambda client: client.v1.payouts.send(30),
+        lambda client: client.Payout.create(30),
+        lambda client: client.mock.Payout.create(30),
+        lambda client: client.partial(30),
+        send_within_with,
+    ],
+)
+def test_each_shape_of_a_client_has_faults(send):
+    def test(_, run):
+        bank = Bank()
+        run.job(send, run.wrap(Client(bank)))
+        assert 1 == len(bank.sent)
+
+    assert 'replay="0:lost-response"' in report_of(test)
+
+
+def test_an_async_context_manager_and_callable_has_faults():
+    class Sender(Bank):
+        __call__ = Bank.send_async
+
+        async def __aenter__(self):
+            return self
+
+        async def __aexit__(self, *_):
+            pass
+
+    async def test(_, run):
+        async with run.wrap(Sender()) as send:
+            await run.job(send, 30)
+        assert 1 == len(send.sent)
+
+    assert 'replay="0:lost-response"' in report_of(test)
+
+
+def test_a_proxy_keeps_the_data_and_the_class_of_its_fake():
+    @dataclass
+    class Limit:
+        amount: int
+
+    def test(_, run):
+        fake = Bank()
+        fake.limit, fake.Error, fake.mode = Limit(5), PaymentError, Enum("Mode", "LIVE").LIVE
+        bank = run.wrap(fake)
+        assert isinstance(bank, Bank)
+        assert (Limit(5), repr(fake.limit)) == (bank.limit, repr(bank.limit))
+        assert ["a"] == list(run.wrap({"a": 1}))
+        for name in ("sent", "Error", "mode"):
+            assert getattr(fake, name) is getattr(bank, name)
+        run.job(bank.send, 30)
+
+    assert 1 == explore(test, faults=0)
+
+
+@pytest.mark.parametrize("error", [AssertionError(), ExceptionGroup("", [AssertionError()])])
+def test_retry_on_never_hides_an_assertion(error):
+    def test(_, run):
+        run.job(run.wrap(Mock(side_effect=[error, None])))
+
+    assert "failed in run 1" in report_of(test, retry_on=Exception)
 
 
 @pytest.mark.parametrize("kind", [Mock, AsyncMock])
@@ -224,8 +329,8 @@ def test_a_job_that_only_reads_events_gets_a_next_step():
 
         run.job(consume)
 
-    assert "only reads events needs `run.point` or `redeliver=True`" in report_of(test)
-    assert 3 == explore(test, redeliver=True)
+    for redeliver in (False, True):
+        assert "only reads events" in report_of(test, redeliver=redeliver)
 
 
 def test_a_converted_error_passes_with_the_advised_argument():
@@ -235,12 +340,59 @@ def test_a_converted_error_passes_with_the_advised_argument():
         except (UnavailableError, UnknownOutcomeError) as error:
             raise PaymentError from error
 
-    assert "pass `retry_on=(PaymentError,)`" in report_of(paid_once(converts))
+    assert "does not retry PaymentError" in report_of(paid_once(converts))
     assert 6 == explore(paid_once(converts), faults=1, retry_on=(PaymentError,))
 
 
-def test_a_double_payment_gets_no_advice():
-    assert 4 == len(report_of(paid_once(lambda ledger: pay(ledger, None))).split("\n\n"))
+def assumes_success(ledger):
+    with suppress(UnknownOutcomeError):
+        pay(ledger)
+
+
+def reads_an_unset_variable(ledger):
+    with suppress(UnknownOutcomeError):
+        transfer = pay(ledger)
+    return transfer.id
+
+
+def marks_first(ledger):
+    if not vars(ledger).get("is_marked"):
+        ledger.is_marked = True
+        while True:
+            with suppress(UnavailableError, UnknownOutcomeError):
+                return pay(ledger)
+    return None
+
+
+def marks_first_and_unlocks(ledger):
+    lock = Mock()
+    try:
+        marks_first(ledger)
+    finally:
+        lock.release()
+
+
+def marks_first_and_converts(ledger):
+    try:
+        marks_first(ledger)
+    except Exception as error:
+        raise PaymentError from error
+
+
+@pytest.mark.parametrize(
+    "job",
+    [
+        partial(pay, name=None),
+        assumes_success,
+        reads_an_unset_variable,
+        marks_first_and_unlocks,
+        marks_first_and_converts,
+        lambda _: Bank().decline(),
+        lambda _: int("lock"),
+    ],
+)
+def test_a_real_bug_gets_no_advice(job):
+    assert 4 == len(report_of(paid_once(job)).split("\n\n"))
 
 
 @pytest.fixture
@@ -286,6 +438,31 @@ def test_an_open_test_client_survives_crashes(app, has_middleware):
         assert 404 == client.get("/").status_code
 
 
+def test_the_patch_of_anyio_is_narrow_and_temporary():
+    class Fatal(BaseException):
+        pass
+
+    def test(_, run):
+        run.job(run.point, "point")
+        with pytest.raises(Fatal):
+            asyncio.run(BlockingPortal._call_func(None))
+
+    with patch.object(BlockingPortal, "_call_func", AsyncMock(side_effect=Fatal)) as original:
+        explore(test, faults=0)
+        assert original is BlockingPortal._call_func
+
+
+def test_another_error_of_a_route_is_shown(app):
+    app.post("/broken")(lambda: len(None))
+    assert "has no len()" in report_of(paid_once(post(TestClient(app), "/broken")))
+    assert "TypeError: await" in report_of(paid_once(Mock(side_effect=TypeError("await"))))
+
+
+def test_anyio_is_optional(monkeypatch):
+    monkeypatch.setitem(sys.modules, "anyio.from_thread", None)
+    assert 1 == explore(paid_once(pay), faults=0)
+
+
 def test_a_step_names_the_line_of_the_handler(app):
     (route,) = (route for route in app.routes if route.path == "/twice")
     line = route.endpoint.__code__.co_firstlineno + 2
@@ -295,7 +472,7 @@ def test_a_step_names_the_line_of_the_handler(app):
 
 def test_an_error_that_becomes_a_response_gets_a_next_step(app):
     report = report_of(paid_once(post(TestClient(app), "/unavailable")))
-    assert "Job 1 returned after a failed call" in report
+    assert "A job returned the status 503" in report
 
 
 def test_an_async_route_passes_with_the_advised_client(app):
@@ -341,43 +518,77 @@ def test_a_rollback_that_a_crash_skips_gets_a_next_step():
     assert "A crash skips `except Exception`" in report_of(test)
 
 
-def test_a_crash_frees_the_job_s_variables_but_spares_a_suspended_generator():
-    def test(_, run):
-        banks, errors = weakref.WeakSet(), []
+def test_state_that_a_crash_leaves_for_the_next_run_gets_a_next_step():
+    transactions = []
 
-        def serve():
-            while True:
-                try:
-                    run.point("in the server")
-                except WorkerCrash as error:
-                    errors.append(error)  # as a logger or another thread can keep it
-                    yield error
-                else:
-                    yield None
+    def job(ledger):
+        assert not transactions
+        transactions.append("open")
+        with suppress(UnavailableError, UnknownOutcomeError):
+            ledger.open_account("ada", currency="EUR")
+        transactions.clear()
 
-        def job():
-            assert not banks
-            bank = Bank()
-            bank.sent = bank  # a cycle, as in a session of SQLAlchemy
-            banks.add(bank)
-            if error := next(server):
-                raise error
+    with pytest.raises(AssertionError, match=r"(?s)differs between runs.*A crash skips"):
+        explore(lambda ledger, run: run.job(job, ledger))
 
-        server = serve()
-        run.job(job)
 
-    assert 3 == explore(test)
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_a_crash_does_not_flush_the_files_of_its_worker(tmp_path):
+    path, keys = tmp_path / "key", iter(range(99))
+
+    def job(ledger):
+        key = path.read_text()
+        file = path.open("a")
+        if not key:
+            file.write(key := f"order-{next(keys)}")
+        try:
+            pay(ledger, key)
+        except Exception:
+            file.close()
+            raise
+        file.close()
+
+    def test(ledger, run):
+        path.unlink(missing_ok=True)
+        path.touch()
+        paid_once(job)(ledger, run)
+
+    assert 'replay="0:crash-after"' in report_of(test, faults=1)
+
+
+def test_a_replay_keeps_the_variables_of_a_failure():
+    with pytest.raises(AssertionError) as failure:
+        explore(paid_once(marks_first), replay="0:crash-before")
+    *_, (frame, _) = traceback.walk_tb(failure.value.__cause__.__traceback__)
+    assert "ledger" in frame.f_locals
+
+
+def test_releasing_variables_spares_a_suspended_generator():
+    def serve():
+        try:
+            Bank().decline()
+        except PaymentError as error:
+            yield error
+        yield "alive"
+
+    server = serve()
+    release_variables(next(server))
+    assert "alive" == next(server)
 
 
 @pytest.fixture
 def connect(postgres):
-    def connect(**options):
-        return psycopg.connect(postgres, options="-c lock_timeout=10s", **options)
+    def connect(lock_timeout="10s", **options):
+        return psycopg.connect(postgres, options=f"-c lock_timeout={lock_timeout}", **options)
 
     with connect(autocommit=True) as admin:
         admin.execute("CREATE TABLE explored AS SELECT false AS is_paid")
-        yield connect
-        admin.execute("DROP TABLE explored")  # fails if a lock has leaked
+        gc.disable()  # a collection at a random time would hide a leak
+        try:
+            yield connect
+            admin.execute("DROP TABLE explored")  # fails if a lock has leaked
+        finally:
+            gc.enable()
 
 
 def reset(connect):
@@ -387,23 +598,29 @@ def reset(connect):
 
 @pytest.mark.postgres
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
-@pytest.mark.parametrize("is_async", [False, True])
-def test_a_crash_closes_the_connection_of_its_worker(connect, is_async):
-    def blocking(ledger, run):
-        reset(connect)
-        paid_once(lambda ledger: pay_or_roll_back(ledger, connect()))(ledger, run)
+@pytest.mark.parametrize("ending", ["passes", "raises", "is stopped"])
+def test_the_connection_of_a_crashed_worker_keeps_no_lock(connect, ending, monkeypatch):
+    def job(run):
+        session = SimpleNamespace(database=connect("50ms" if ending == "raises" else "10s"))
+        session.cycle = session  # as in SQLAlchemy
+        session.database.execute("SELECT * FROM explored")
+        if ending != "passes":
+            session.database.execute("UPDATE explored SET is_paid = true")
+        run.point("before commit")
+        session.database.commit()
 
-    async def asynchronous(_, run):
-        async def job():
-            database = connect()
-            database.execute("UPDATE explored SET is_paid = true")
-            with suppress(OSError):
-                await run.wrap(Bank()).send_async(30)
-            database.commit()
+    def test(_, run):
+        run.job(job, run)
 
-        await run.job(job)
-
-    assert 6 == explore(asynchronous if is_async else blocking, faults=1)
+    if ending == "passes":
+        assert 2 == explore(test, faults=1)
+        return
+    if ending == "is stopped":
+        monkeypatch.setattr(sys.modules[explore.__module__], "RUN_TIMEOUT_S", 2)
+    with pytest.raises(AssertionError, match=r"(?s)failed in run 2.*A crash skips") as failure:
+        explore(test)
+    reset(connect)
+    assert failure.value.__cause__ is not None
 
 
 @pytest.mark.postgres
