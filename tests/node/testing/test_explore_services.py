@@ -17,7 +17,6 @@ from unittest.mock import AsyncMock, MagicMock, Mock, patch
 import httpx
 import psycopg
 import pytest
-from anyio.from_thread import BlockingPortal
 from fastapi import FastAPI, HTTPException
 
 from bitnexus import UnavailableError, UnknownOutcomeError, UsageError
@@ -142,20 +141,27 @@ def test_the_error_of_a_fake_propagates_unless_it_is_lost():
 
 
 def test_steps_outside_a_job_have_no_faults():
-    earlier = []
+    earlier, finished = [], []
 
     def test(_, run):
+        attempts = []
+
         def job():
-            for stale in earlier:
-                stale.point("of an earlier run")
-            bank.send(1)
+            attempts.append(1)
+            try:
+                bank.send(1)
+            finally:
+                for stale in earlier:
+                    stale.wrap(finished.append)("a call of an earlier run")
 
         fake = Bank()
         bank = run.wrap(fake)
         bank.limit = 5
         run.point("outside")
         assert ("sent", 5) == (bank.send(1), fake.limit)
+        finished.clear()
         run.job(job)
+        assert len(finished) == len(earlier) * len(attempts)
         earlier.append(run)
 
     assert 6 == explore(test, faults=1)
@@ -244,6 +250,7 @@ def test_a_proxy_keeps_the_data_and_the_class_of_its_fake():
         fake.limit, fake.Error, fake.mode = Limit(5), PaymentError, Enum("Mode", "LIVE").LIVE
         bank = run.wrap(fake)
         assert isinstance(bank, Bank)
+        assert "Proxy" in repr(run.wrap(Bank))
         assert (Limit(5), repr(fake.limit)) == (bank.limit, repr(bank.limit))
         assert ["a"] == list(run.wrap({"a": 1}))
         for name in ("sent", "Error", "mode"):
@@ -372,11 +379,12 @@ def marks_first_and_unlocks(ledger):
         lock.release()
 
 
-def marks_first_and_converts(ledger):
+def marks_first_and_logs(ledger):
     try:
         marks_first(ledger)
-    except Exception as error:
-        raise PaymentError from error
+    except Exception:
+        Mock().exception("the payment failed")
+        raise
 
 
 @pytest.mark.parametrize(
@@ -386,7 +394,7 @@ def marks_first_and_converts(ledger):
         assumes_success,
         reads_an_unset_variable,
         marks_first_and_unlocks,
-        marks_first_and_converts,
+        marks_first_and_logs,
         lambda _: Bank().decline(),
         lambda _: int("lock"),
     ],
@@ -439,17 +447,19 @@ def test_an_open_test_client_survives_crashes(app, has_middleware):
 
 
 def test_the_patch_of_anyio_is_narrow_and_temporary():
+    portal = sys.modules["anyio.from_thread"].BlockingPortal
+
     class Fatal(BaseException):
         pass
 
     def test(_, run):
         run.job(run.point, "point")
         with pytest.raises(Fatal):
-            asyncio.run(BlockingPortal._call_func(None))
+            asyncio.run(portal._call_func(None))
 
-    with patch.object(BlockingPortal, "_call_func", AsyncMock(side_effect=Fatal)) as original:
+    with patch.object(portal, "_call_func", AsyncMock(side_effect=Fatal)) as original:
         explore(test, faults=0)
-        assert original is BlockingPortal._call_func
+        assert original is portal._call_func
 
 
 def test_another_error_of_a_route_is_shown(app):
@@ -640,5 +650,20 @@ def test_a_failure_keeps_no_lock_of_a_crashed_worker(connect):
 
     with pytest.raises(AssertionError, match=r"(?s)failed in run 5.*A crash skips") as failure:
         explore(test)
+    reset(connect)
+    assert failure.value.__cause__ is not None
+
+
+@pytest.mark.postgres
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_a_stopped_job_keeps_no_lock(connect):
+    def job(run):
+        database = connect()
+        database.execute("UPDATE explored SET is_paid = true")
+        while True:
+            run.point("polling")
+
+    with pytest.raises(AssertionError, match="let that lock expire") as failure:
+        explore(lambda _, run: run.job(job, run))
     reset(connect)
     assert failure.value.__cause__ is not None
