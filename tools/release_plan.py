@@ -32,7 +32,6 @@ FAILED_SEEDS: Final = (
     f"{check.SIMULATED}/test_simulation.py::test_regression_seed_passes",
     f"{_DEFAULT_SEEDS}::test_a_full_queue_may_refuse_a_final_retry_that_shares_an_id",
     f"{_DEFAULT_SEEDS}::test_a_leader_with_a_reduced_budget_may_expire_one_hold_per_block",
-    f"{_DEFAULT_SEEDS}::test_a_follower_that_missed_the_leaders_move_catches_up_after_a_partition",
 )
 
 

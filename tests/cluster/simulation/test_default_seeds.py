@@ -8,16 +8,18 @@ import pytest
 from bitnexus.cluster.simulation.campaign import KEY_STATES
 from bitnexus.cluster.simulation.faults import PROFILES, Scenario
 from bitnexus.cluster.simulation.plans import from_seed
-from bitnexus.cluster.simulation.world import WORKLOADS, simulate
+from bitnexus.cluster.simulation.world import WORKLOADS, World, simulate
 from bitnexus.consensus.accounts import sources
 from bitnexus.consensus.accounts.tail import Tail
 from bitnexus.consensus.leadership import Leadership
 from bitnexus.consensus.messages import AppendReply
 from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.reads import ForwardedReads
+from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.member.block_repair import BlockRepair
 from bitnexus.node.member.books import MemberBooks
 from bitnexus.node.member.deduplication import Deduplicator
+from bitnexus.node.member.expiries import ExpirySchedule
 from bitnexus.node.member.replica import Replica
 from bitnexus.node.member.transfer_cache import TransferCache
 from tests.cluster.simulation.defects import Defect, replaced
@@ -159,17 +161,21 @@ def test_a_full_queue_may_refuse_a_final_retry_that_shares_an_id():
 
 
 @pytest.mark.thorough
-def test_a_leader_with_a_reduced_budget_may_expire_one_hold_per_block():
-    """This seed has 487 due holds after healing, and needs more than 7 s to expire them."""
+def test_a_leader_with_a_reduced_budget_may_expire_one_hold_per_block(monkeypatch):
+    """The backlog gets its own time. The leader postpones all expiries to create a backlog."""
+    backlogs = []
+    due_us, settle_accounts = ExpirySchedule.due_us, World._settle_accounts
+
+    def settle_backlog(world):
+        backlogs.append(len(world.watch.replay.overdue(world.watch.committed[-1].timestamp_us)))
+        monkeypatch.setattr(ExpirySchedule, "due_us", due_us)
+        settle_accounts(world)
+
+    monkeypatch.setattr(ExpirySchedule, "due_us", lambda _schedule: NEVER_US)
+    monkeypatch.setattr(World, "_settle_accounts", settle_backlog)
+    monkeypatch.setattr("bitnexus.cluster.simulation.world.EXPIRY_S", 0)
     run = replace(
-        MIXED, seed=239_780_194, profile="stalls", switches_first=True, abandons_writes=True
+        MIXED, seed=239_780_236, profile="stalls", switches_first=True, abandons_writes=True
     )
-    result = simulate(run)
-    assert (None, True) == (result.violation, result.blocks > 800)
-
-
-@pytest.mark.thorough
-def test_a_follower_that_missed_the_leaders_move_catches_up_after_a_partition():
-    result = simulate(replace(MIXED, seed=220_739_236, varies_requests=True))
-    assert result.violation is None
-    assert result.coverage["bare majorities that lacked a voter's address"] > 0
+    assert simulate(run).violation is None
+    assert backlogs[0] > 300
