@@ -71,7 +71,6 @@ def jobs(seed: int) -> Checks:
         "chaos": (f"bitnexus chaos run --nodes 5 --seconds 1200 --seed {seed}",),
         "disasters": (f"python -m tests.cluster.disasters.generator --seeds {seed}:{seed + 60}",),
         "client-faults": (f"python -m tests.cluster.client_faults --seeds {seed}:{seed + 20}",),
-        "model": (_thorough("tests/consensus/test_raft_model.py"),),
         "all-packages": ("python -m tools.packages",),
         **dict(map(_thorough_job, (check.REST, *check.NODES, *check.BACKGROUND_SUITES))),
     }

@@ -19,7 +19,6 @@ jobs:
           - chaos
           - disasters
           - client-faults
-          - model
           - all-packages
           - thorough-tests
           - thorough-node

@@ -1,6 +1,6 @@
 """Spin checks the model in raft.pml, and finds a violation if a rule is removed.
 
-See docs/concepts/raft.md. The release job `model` runs these tests.
+See docs/concepts/raft.md. The release job `thorough-consensus` runs these tests.
 """
 
 import subprocess
