@@ -52,7 +52,7 @@ PROBE: Final = BlocksRequest(1, 1)
 """The request for the first leader's empty block. Every release serves it on the bulk channel."""
 PROBE_US: Final = 1_000_000
 LARGE_REPLY_BYTES: Final = 64 << 10
-"""The delay of a larger reply shows the speed of the link, and so does that of a late reply."""
+"""The delay of a larger reply shows the speed of the link."""
 MAX_TRANSIT_US: Final = 60_000_000
 
 
@@ -214,10 +214,13 @@ class CatchUp:
     def _measure(self, size_bytes: int, asked: _RangeRequest, now_us: int) -> None:
         """Estimate the link's speed, so that a range is not requested again while it is queued."""
         self._transit_us = self._transit_us * 3 // 4
-        if size_bytes > LARGE_REPLY_BYTES or now_us >= asked.due_us:
+        if size_bytes > LARGE_REPLY_BYTES:
             # The earlier copy may have been lost, so its wait counts for only one range.
             window_us = asked.earlier_wait_us + (now_us - asked.sent_us) * RANGES_IN_FLIGHT
             self._transit_us = min(max(self._transit_us, window_us), MAX_TRANSIT_US)
+        elif now_us >= asked.due_us:
+            # A slow disk delays the next reply too, but a pause does not, so extend only a little.
+            self._transit_us = max(self._transit_us, ANSWER_TIMEOUT_US)
 
     def _take_request(self, source: MemberId, first: int) -> _RangeRequest | None:
         """Remove and return the request to `source`, or None if no reply is needed.

@@ -151,3 +151,12 @@ def test_wait_for_a_lost_request_extends_later_timeouts_only_once(catch_up):
     catch_up.take(0, 1)
     assert sole(catch_up, now_us)
     assert ANSWER_TIMEOUT_US + now_us == catch_up.wake_us(now_us) - now_us
+
+
+@pytest.mark.parametrize("pause_s", [1, 3, 20, 600])
+def test_small_reply_after_a_pause_at_most_doubles_later_timeouts(catch_up, pause_s):
+    now_us = pause_s * 1_000_000
+    assert sole(catch_up, 0)
+    assert catch_up.arrived(ONE, BlocksReply(1, 1, 1_000, (b"block",)), now_us)
+    assert sole(catch_up, now_us)
+    assert catch_up.wake_us(now_us) - now_us == 2 * ANSWER_TIMEOUT_US
