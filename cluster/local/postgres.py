@@ -38,7 +38,13 @@ from typing import TYPE_CHECKING, NamedTuple
 from psycopg.conninfo import make_conninfo
 
 from bitnexus.cluster.local.child import launcher
-from bitnexus.cluster.local.process import describe_exit, last_lines, rotate_log, wait_for_event
+from bitnexus.cluster.local.process import (
+    describe_exit,
+    last_lines,
+    rotate_log,
+    signal_child,
+    wait_for_event,
+)
 
 if TYPE_CHECKING:
     from asyncio.subprocess import Process
@@ -550,8 +556,7 @@ async def _end(process: Process, fast_timeout_s: float) -> None:
     if fast_timeout_s > 0:
         steps.insert(0, (signal.SIGINT, fast_timeout_s))
     for number, timeout_s in steps:
-        with contextlib.suppress(ProcessLookupError):
-            process.send_signal(number)
+        signal_child(process, number)
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(process.wait(), timeout_s)
             return

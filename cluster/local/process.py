@@ -124,7 +124,7 @@ class SupervisedProcess:
         """Send SIGKILL and wait for the process to exit. The restart policy still applies."""
         process = self._process
         if process is not None:
-            _send(process, signal.SIGKILL)
+            signal_child(process, signal.SIGKILL)
             await process.wait()
             if not self.program.restart:
                 await self.wait_dead()
@@ -136,7 +136,7 @@ class SupervisedProcess:
         if watch is None:
             return
         if self._process is not None:
-            _send(self._process, signal.SIGTERM)
+            signal_child(self._process, signal.SIGTERM)
         _, late = await asyncio.wait({watch}, timeout=deadline_s)
         if late:
             self._report(f"{self.program.name} did not stop within {deadline_s:g} s: killing it")
@@ -150,7 +150,7 @@ class SupervisedProcess:
         """Send SIGKILL without waiting, and do not restart the program."""
         self._stop_requested.set()
         if self._process is not None:
-            _send(self._process, signal.SIGKILL)
+            signal_child(self._process, signal.SIGKILL)
 
     async def wait_dead(self) -> None:
         """Wait until the program has exited and will not be restarted."""
@@ -220,7 +220,7 @@ class SupervisedProcess:
         self.starts += 1
         self.state = ProcessState.RUNNING
         if self._stop_requested.is_set():  # stop was requested during the spawn
-            _send(process, signal.SIGTERM)
+            signal_child(process, signal.SIGTERM)
         return process
 
 
@@ -275,9 +275,10 @@ def catch_signals(on_signal: Callable[[int], None]) -> None:
     on_hangup(lambda: on_signal(1))
 
 
-def _send(process: asyncio.subprocess.Process, number: signal.Signals) -> None:
-    with contextlib.suppress(ProcessLookupError):  # it has just exited
-        process.send_signal(number)
+def signal_child(process: asyncio.subprocess.Process, number: signal.Signals) -> None:
+    """Signal a running child. `process.send_signal` could reap it, and lose its exit code."""
+    if process.returncode is None:
+        send_signal(process.pid, number)
 
 
 def raise_file_limit(needed: int = AMPLE_OPEN_FILES) -> None:

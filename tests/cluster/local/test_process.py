@@ -3,6 +3,7 @@
 import asyncio
 import resource
 import signal
+import subprocess
 import sys
 from contextlib import asynccontextmanager
 
@@ -163,6 +164,17 @@ async def test_two_concurrent_stops_both_return(tmp_path):
         await fixture.until_up()
         await asyncio.gather(*(fixture.process.stop(deadline_s=DEADLINE_S) for _ in range(2)))
         assert (ProcessState.STOPPED, 7) == (fixture.process.state, fixture.process.exit_code)
+
+
+@pytest.mark.asyncio
+async def test_a_signal_does_not_take_the_exit_code_from_asyncio(tmp_path, monkeypatch):
+    """`Popen.poll` reaps a child that has just exited, and asyncio then reports the code 255."""
+    async with supervised(tmp_path, GRACEFUL) as fixture:
+        await fixture.until_up()
+        polled = []
+        monkeypatch.setattr(subprocess.Popen, "poll", lambda child: polled.append(child.pid))
+        await fixture.process.stop(deadline_s=DEADLINE_S)
+        assert ([], 7) == (polled, fixture.process.exit_code)
 
 
 @pytest.mark.asyncio
