@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from bitnexus.cluster.errors import ExitCode, command_error, exit_on
 from bitnexus.cluster.files import client_key
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.client.errors import LedgerClientError
 from bitnexus.node.client.ledger import PORT_SCHEME, LedgerClient
-from bitnexus.node.process.errors import ExitCode, command_error, exit_on
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence

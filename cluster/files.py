@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
-from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
+from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.protocol.client_keys import parse_key
 from bitnexus.node.system.files.text import read_text
 

@@ -19,7 +19,7 @@ atexit.register(gc.freeze)  # the collections at exit would take 0.1 s
 # Block rich, which structlog imports for coloured tracebacks. This saves a tenth of the startup.
 sys.modules["rich"] = None  # type: ignore[assignment] # None makes the import fail
 
-from bitnexus.node.process.errors import CommandError, ExitCode, print_error  # noqa: E402 - after blocking rich
+from bitnexus.cluster.errors import CommandError, ExitCode, known_errors, print_error  # noqa: E402 - after blocking rich
 from bitnexus.node.process.run import run_node  # noqa: E402 - after blocking rich
 
 
@@ -29,7 +29,8 @@ def main() -> int:
     parser.add_argument("--data-dir", type=Path, required=True, help="the node's data directory")
     arguments = parser.parse_args()
     try:
-        run_node(arguments.data_dir)
+        with known_errors(includes_os_errors=True):
+            run_node(arguments.data_dir)
     except CommandError as error:
         print_error(str(error))
         return error.exit_code

@@ -57,6 +57,9 @@ TYPE_CIRCLE: Final = ("bitnexus.node.api.zmq_port.connection", "bitnexus.node.ap
 A connection uses nearly all of its port and the reverse, so a Protocol would duplicate a class.
 """
 
+NODE_COMMAND: Final = ("node/__main__.py", "bitnexus.cluster.errors")
+"""The only import of a higher layer. `python -m bitnexus.node` is a command, and has exit codes."""
+
 FORWARDING_HANDLER: Final = ("node/client/threads.py", "self._outcome = error")
 """The file and the last statement of the only handler that may catch all without re-raising.
 
@@ -173,7 +176,7 @@ def import_direction(source: Source) -> list[str]:
     return [
         source.at(each.line, f"{source.layer}/ may not import {each.module}")
         for each in imports_of(source, source.nodes)
-        if each.layer in forbidden
+        if each.layer in forbidden and (source.path, each.module) != NODE_COMMAND
     ]
 
 

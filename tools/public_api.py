@@ -17,13 +17,13 @@ import typer.main
 
 import bitnexus.testing
 from bitnexus.cluster.cli.app import app
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.node.api.handlers.metric_help import METRIC_HELP
 from bitnexus.node.api.openapi import make_document
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.client.search import SearchFilters
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.input.operations import Details
 from bitnexus.node.protocol.problem_kinds import ProblemKind
 from bitnexus.node.protocol.rights import Right

@@ -26,13 +26,12 @@ from bitnexus.cluster.chaos.history import (
     digest,
 )
 from bitnexus.cluster.chaos.workloads.workloads import transfer_of
-from bitnexus.cluster.errors import ClusterError
+from bitnexus.cluster.errors import ClusterError, ExitCode
 from bitnexus.consensus.accounts.results import count_plain, decisions_in
 from bitnexus.consensus.block import RESERVED_KINDS
 from bitnexus.node.api.messages.serializers import block_detail, block_item
 from bitnexus.node.client.ledger import LedgerClient, LedgerClientError
 from bitnexus.node.config import CHAIN_DIRECTORY
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import StorageError, StoreMissingError
 from bitnexus.storage.postgres.checkpoint import CheckpointClusterError, CheckpointStore

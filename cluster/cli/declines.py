@@ -10,7 +10,7 @@ from contextlib import suppress
 from decimal import Decimal
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.process.errors import CommandError
+from bitnexus.cluster.errors import CommandError
 
 if TYPE_CHECKING:
     from bitnexus.cluster.cli.node_options import ClientOptions

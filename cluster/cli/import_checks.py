@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.cluster.bookkeeping.imports.lookups import read_rights
 from bitnexus.cluster.calls import call
 from bitnexus.cluster.cli.node_options import ClientOptions, node_urls
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.cluster.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -6,8 +6,8 @@ import os
 import stat
 from pathlib import Path
 
+from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
 from bitnexus.cluster.files import naming
-from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.protocol.public_keys import MAX_TEXT_BYTES, to_public_key
 
 

@@ -9,10 +9,10 @@ from uuid import UUID
 import msgspec
 
 from bitnexus.cluster.cli.node_options import ClientOptions
+from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
 from bitnexus.cluster.output import print_result
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError, encode_payload
 from bitnexus.node.client.errors import NotFoundError
-from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.protocol.input.identifiers import id_to_uuid, warn_if_ambiguous
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
 

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar, get_type_hints
 import typer
 from typer._click.globals import get_current_context
 
+from bitnexus.cluster.errors import CommandError, ExitCode, command_error
 from bitnexus.cluster.output import write_json
 from bitnexus.node.client.environment import NODES_VARIABLE, environment_urls, split_urls
 from bitnexus.node.client.http import origin_of, quote_invalid_url
-from bitnexus.node.process.errors import CommandError, ExitCode, command_error
 from bitnexus.node.protocol.account_types import DeclinedError
 
 if TYPE_CHECKING:

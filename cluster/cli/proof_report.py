@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import open_scratch_file
 from bitnexus.cluster.output import (
     TextTable,
@@ -22,7 +23,6 @@ from bitnexus.cluster.output import (
     print_lines,
     write_json,
 )
-from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Mapping

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
 from bitnexus.cluster.files import read_genesis, reading
 from bitnexus.node.client.environment import CLUSTER_ID_VARIABLE, pinned_cluster_id
-from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.protocol.input.identifiers import to_hash
 from bitnexus.node.system.files.text import decode_text
 

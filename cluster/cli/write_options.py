@@ -12,10 +12,10 @@ import typer
 
 from bitnexus.cluster.cli.declines import decline_message
 from bitnexus.cluster.cli.node_options import ClientOptions
+from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
 from bitnexus.cluster.files import naming, write_new
 from bitnexus.cluster.output import counted, print_result
 from bitnexus.node.client.environment import pinned_cluster_id
-from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.protocol.account_types import DeclinedError
 
 if TYPE_CHECKING:

@@ -22,6 +22,7 @@ from typing import assert_never
 
 import msgspec
 
+from bitnexus.cluster.errors import CommandError, ExitCode, known_errors
 from bitnexus.cluster.kubernetes.founding import describe, make_genesis
 from bitnexus.cluster.kubernetes.gate import confirm_hold, run_gate, trust
 from bitnexus.cluster.kubernetes.joining import join
@@ -37,7 +38,6 @@ from bitnexus.cluster.kubernetes.messages import (
 from bitnexus.cluster.kubernetes.pod import Pod
 from bitnexus.cluster.output import write_json
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
-from bitnexus.node.process.errors import CommandError, ExitCode, known_errors
 
 
 def main() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import checked_location
 from bitnexus.cluster.kubernetes.gate import prepare_volume
 from bitnexus.cluster.kubernetes.messages import MakeGenesis, Response
@@ -13,7 +14,6 @@ from bitnexus.cluster.members import read_member, to_member
 from bitnexus.cluster.new.authority import certified_hosts
 from bitnexus.consensus.membership.members import Genesis, dump_genesis, genesis_of
 from bitnexus.node.config import GENESIS_FILE
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 from bitnexus.node.recovery.repository.repository import open_repository
 

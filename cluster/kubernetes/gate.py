@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from typing import Final
 
+from bitnexus.cluster.errors import CommandError, ExitCode, known_errors
 from bitnexus.cluster.kubernetes.pod import Pod
 from bitnexus.cluster.output import print_line
 from bitnexus.node.config import (
@@ -15,7 +16,6 @@ from bitnexus.node.config import (
     load_config,
 )
 from bitnexus.node.keys.identity import is_unused
-from bitnexus.node.process.errors import CommandError, ExitCode, known_errors
 from bitnexus.node.recovery.bootstrap import load_bootstrap
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.files.staged import write_atomically

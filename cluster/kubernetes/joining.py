@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.calls import call
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.kubernetes.gate import POLL_S, prepare_volume
 from bitnexus.cluster.kubernetes.pod import Pod, move
 from bitnexus.cluster.members import add_learner, read_member
@@ -29,7 +30,6 @@ from bitnexus.node.config import (
     load_config,
 )
 from bitnexus.node.keys.identity import is_unused
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 

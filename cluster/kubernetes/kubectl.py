@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.kubernetes.messages import HOLD_ANNOTATION, Claim, Response
-from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from bitnexus.cluster.kubernetes.messages import Request

@@ -10,6 +10,7 @@ import json
 import time
 from typing import TYPE_CHECKING, Any, Final
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.kubernetes.kubectl import GATE, NODE, KubectlError
 from bitnexus.cluster.kubernetes.messages import (
     CLAIM_FILE,
@@ -21,7 +22,6 @@ from bitnexus.cluster.kubernetes.messages import (
 from bitnexus.cluster.output import print_note
 from bitnexus.consensus.membership.members import genesis_block, load_genesis
 from bitnexus.node.config import GENESIS_FILE
-from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

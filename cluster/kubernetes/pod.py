@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.kubernetes.messages import CLAIM_FILE, FORMAT_FILE, Claim
 from bitnexus.cluster.new.node import Introduction, NewNode, init_node
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config, read_toml
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.system.files.directory_sync import sync_directory
 from bitnexus.node.system.files.staged import write_atomically
 

@@ -18,11 +18,10 @@ from random import Random
 from typing import TYPE_CHECKING, Final, NoReturn
 from uuid import UUID
 
-from bitnexus.cluster.errors import ClusterError
+from bitnexus.cluster.errors import ClusterError, ExitCode
 from bitnexus.cluster.local.demo_cases import record_cases
 from bitnexus.cluster.local.demo_statement import STATEMENT_FILE, bank_statement
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.account_types import DeclinedError
 from bitnexus.node.protocol.errors import LedgerClientError
 from bitnexus.node.protocol.input.account_requests import NewPosting, NewTransfer

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from bitnexus.cluster.errors import ClusterError
+from bitnexus.cluster.errors import ClusterError, ExitCode
 from bitnexus.consensus.membership.members import (
     Genesis,
     GenesisError,
@@ -44,7 +44,6 @@ from bitnexus.node.config import (
     url_of,
 )
 from bitnexus.node.keys.identity import IdentityError, create_identity
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.system.files.folder_lock import DataFolderInUseError, DirectoryLock
 from bitnexus.node.system.files.staged import names_in, write_atomically
 

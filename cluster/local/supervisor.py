@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, Self
 import msgspec
 import psycopg
 
-from bitnexus.cluster.errors import ClusterError
+from bitnexus.cluster.errors import ClusterError, ExitCode
 from bitnexus.cluster.local.directory import ClusterDirectory, Shape, check_ports, open_directory
 from bitnexus.cluster.local.postgres import (
     PostgresError,
@@ -34,7 +34,6 @@ from bitnexus.cluster.local.process import (
 )
 from bitnexus.node.config import CHAIN_DIRECTORY, ConfigError, is_loopback, load_config, url_of
 from bitnexus.node.peers.probe import probe
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.storage.postgres.checkpoint import prepare
 from bitnexus.storage.postgres.schema import CheckpointError
 

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import reading
 from bitnexus.node.config import split_address
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 
 if TYPE_CHECKING:

@@ -12,10 +12,10 @@ import subprocess
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.new.authority import Authority, certified_hosts, expiry_of
 from bitnexus.cluster.new.directories import CA_FILE, CERTIFICATE_FILE, copy_host, member_files
 from bitnexus.node.config import split_address
-from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from datetime import datetime

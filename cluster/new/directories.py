@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import reading, write_new
 from bitnexus.cluster.new.authority import NODE_DAYS, Authority, certified_hosts, is_issued_by
 from bitnexus.cluster.new.node import Introduction, cluster_id
@@ -45,7 +46,6 @@ from bitnexus.node.config import (
 )
 from bitnexus.node.keys.access import add_client
 from bitnexus.node.keys.identity import IdentityError, create_identity, create_key, unused_file
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.recovery.bootstrap import JOIN_FILE, MEMBER_FILE, dump_invitation, dump_member
 from bitnexus.node.system.files.staged import staged_directory, write_atomically

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import naming, read_genesis
 from bitnexus.cluster.new.directories import CA_FILE, TOKEN_FILE, known_addresses
 from bitnexus.cluster.new.machines import Machine, default_ports, plan_machines
@@ -21,7 +22,6 @@ from bitnexus.cluster.new.tokens import read_running_access
 from bitnexus.cluster.offline.restore import Source, refuse_other_cluster
 from bitnexus.node.client.environment import TOKEN_VARIABLE
 from bitnexus.node.config import GENESIS_FILE, join_address, split_address
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.outcomes import MemberState
 
 if TYPE_CHECKING:

@@ -7,9 +7,9 @@ import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.consensus.membership.members import MAX_MEMBERS
 from bitnexus.node.config import is_loopback, join_address, split_address
-from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from bitnexus.cluster.calls import call
+from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up, exit_on
 from bitnexus.cluster.files import reading, write_new
 from bitnexus.cluster.members import to_member
 from bitnexus.cluster.new.settings import inherited_settings
@@ -54,7 +55,6 @@ from bitnexus.node.config import (
 )
 from bitnexus.node.keys.identity import IdentityError, create_identity, unused_file
 from bitnexus.node.peers.http_place import share_http
-from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up, exit_on
 from bitnexus.node.recovery.bootstrap import (
     JOIN_FILE,
     MEMBER_FILE,

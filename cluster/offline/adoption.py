@@ -19,6 +19,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from bitnexus.cluster.calls import call
+from bitnexus.cluster.errors import (
+    CommandError,
+    ExitCode,
+    cleaning_up,
+    error_text,
+    known_errors,
+)
 from bitnexus.cluster.offline.backup import blocks_through
 from bitnexus.cluster.offline.chain_builder import roster_of
 from bitnexus.cluster.offline.export_lines import What, lines_of
@@ -28,13 +35,6 @@ from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.node.client.errors import UnavailableError
 from bitnexus.node.config import LOCK_FILE, NodeConfig
 from bitnexus.node.keys.identity import is_unused, load_identity, unused_file
-from bitnexus.node.process.errors import (
-    CommandError,
-    ExitCode,
-    cleaning_up,
-    error_text,
-    known_errors,
-)
 from bitnexus.node.recovery.bootstrap import load_bootstrap
 from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE, is_small
 from bitnexus.node.system.files.damaged_blocks import load_damaged

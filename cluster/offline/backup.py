@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.offline.chain_builder import ChainBuilder, ChainEnd, roster_of
 from bitnexus.cluster.offline.replay import DuplicateIdError, Replay
 from bitnexus.cluster.output import warn
@@ -25,7 +26,6 @@ from bitnexus.consensus.block import FORMAT_VERSION, MAX_CHAIN_FORMAT, Block
 from bitnexus.consensus.membership.members import dump_genesis, genesis_of
 from bitnexus.node.config import CHAIN_DIRECTORY, GENESIS_FILE, NODE_FILE
 from bitnexus.node.index.stored import open_index
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.system.files.staged import staged_directory, write_atomically
 from bitnexus.storage.chain.sealers import check_signed
 from bitnexus.storage.chain.store import ChainStore

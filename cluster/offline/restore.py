@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from bitnexus.cluster.errors import CommandError, ExitCode, exit_code_of, postgres_errors
 from bitnexus.cluster.files import checked_location, naming
 from bitnexus.cluster.offline.backup import (
     MANIFEST_MISMATCH,
@@ -33,7 +34,6 @@ from bitnexus.consensus.membership.members import GenesisError
 from bitnexus.node.config import CHAIN_DIRECTORY, INDEX_DIRECTORY, split_bucket
 from bitnexus.node.index.jobs import extend_index
 from bitnexus.node.index.workers import Workers
-from bitnexus.node.process.errors import CommandError, ExitCode, exit_code_of, postgres_errors
 from bitnexus.node.recovery.repository.repository import SEGMENTS, open_repository
 from bitnexus.node.system.files.staged import RESUMABLE
 from bitnexus.storage.chain.store import ChainStore

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.cluster.errors import CommandError, ExitCode, postgres_errors
 from bitnexus.cluster.offline.chain_builder import ChainRefusedError
 from bitnexus.cluster.offline.postgres_tail import (
     extend_from_postgres,
@@ -21,7 +22,6 @@ from bitnexus.cluster.offline.postgres_tail import (
 from bitnexus.cluster.offline.repository_tail import RepositoryTail
 from bitnexus.cluster.offline.tail import Fork, Span, Tail
 from bitnexus.cluster.output import counted, warn
-from bitnexus.node.process.errors import CommandError, ExitCode, postgres_errors
 from bitnexus.node.recovery.repository.errors import (
     DamagedRepositoryError,
     RepositoryError,

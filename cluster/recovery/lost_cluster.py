@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.new.directories import make_cluster
 from bitnexus.cluster.offline.restore import (
     BackupSource,
@@ -18,7 +19,6 @@ from bitnexus.cluster.offline.restore import (
 from bitnexus.cluster.recovery.copies import unreadable_repository
 from bitnexus.cluster.recovery.procedure import RecoveryRequest, RecoveryResult, run_recovery
 from bitnexus.consensus.membership.members import Genesis, genesis_of
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
 from bitnexus.node.recovery.repository.repository import open_repository
 

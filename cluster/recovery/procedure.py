@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import IO, TYPE_CHECKING
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import naming
 from bitnexus.cluster.new.tokens import update_restored_access
 from bitnexus.cluster.offline.audit import ChainAuditor, audit_store
@@ -37,7 +38,6 @@ from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
 from bitnexus.node.config import INDEX_DIRECTORY, LOCK_FILE, NodeConfig, load_config
 from bitnexus.node.keys.identity import Identity, load_identity, mark_used
 from bitnexus.node.peers.disk_ids import DISK_IDS_FILE
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.recovery.bootstrap import Bootstrap, load_bootstrap, remembers
 from bitnexus.node.recovery.repository.errors import NotInRepositoryError
 from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE

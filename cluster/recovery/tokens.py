@@ -9,12 +9,12 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.offline.stored_tokens import read_tokens
 from bitnexus.cluster.output import warn
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys.access import block_tokens, revocations
 from bitnexus.node.keys.chain_tokens import TokenRecord, entry_of
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX
 from bitnexus.node.system.files.text import TextFileError, read_text
 from bitnexus.storage.errors import DamagedBlockError

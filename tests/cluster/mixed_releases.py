@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager
 from hashlib import sha256
 from pathlib import Path
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node import VERSION
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.process.errors import ExitCode
 from tests.support.local_cluster import local_cluster
 from tests.support.node_process import PYTHON, NodeProcess
 

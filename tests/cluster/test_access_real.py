@@ -3,8 +3,8 @@
 import shutil
 from contextlib import ExitStack
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.offline import force_recovery
-from bitnexus.node.process.errors import ExitCode
 from tests.node.access_stage import CERTIFICATE, write_clients
 from tests.node.cli_stage import run as run_plain
 from tests.node.real_nodes import free_ports

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.keys.access import load_clients
-from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.support.node_process import NodeProcess
 from tests.support.secured_cluster import SecuredCluster, command, free_address

@@ -7,12 +7,12 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.files import read_genesis
 from bitnexus.cluster.new import joining
 from bitnexus.cluster.new.node import Introduction
 from bitnexus.node.config import NodeConfig, load_config
 from bitnexus.node.keys.access import clients_digest, load_clients
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.access_file import AccessFile
 from bitnexus.node.protocol.shapes import MemberState
 from bitnexus.node.recovery.bootstrap import Invitation

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.new.authority import Authority, certified_hosts, is_issued_by
-from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
 
 

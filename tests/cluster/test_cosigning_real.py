@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from bitnexus import LedgerClient, NotProvedError, Policy, verify_proof
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.signatures import SignedChanges, SignRequest, Subject
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.proofs.errors import NoMajorityError
 from bitnexus.node.proofs.signed_head import Head, origin_of, parse_head
 from bitnexus.node.runtime.approvals import APPROVALS_FILE

@@ -8,12 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.cluster.errors import ClusterError
+from bitnexus.cluster.errors import ClusterError, ExitCode
 from bitnexus.cluster.local.directory import FREE_PORT, Shape, open_directory
 from bitnexus.cluster.local.process import Backoff, ProcessState
 from bitnexus.cluster.local.supervisor import EMBEDDED, ClusterOptions, LocalCluster
 from bitnexus.node.config import split_address
-from bitnexus.node.process.errors import ExitCode
 from tests.support.waiting import until
 
 FAKE_NODE = Path(__file__).with_name("fake_node.py")

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.support.in_process_cluster import running_cluster
 from tests.support.waiting import until

@@ -10,10 +10,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.new.authority import Authority, certified_hosts
 from bitnexus.node.config import load_config
 from bitnexus.node.keys.identity import is_unused
-from bitnexus.node.process.errors import ExitCode
 from tests.cluster.hosts import NAMESPACE, may_mount
 from tests.house_rules import ROOT
 from tests.node.cli_stage import run

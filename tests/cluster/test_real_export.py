@@ -1,6 +1,6 @@
 """An auditor's documented commands, run against a real node."""
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.cluster.up_stage import ONE_NODE, up
 from tests.node.cli_stage import run
 

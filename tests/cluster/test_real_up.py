@@ -7,8 +7,8 @@ from pathlib import Path
 import httpx
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.config import load_config
-from bitnexus.node.process.errors import ExitCode
 from tests.cluster.up_stage import (
     DEADLINE_S,
     ONE_NODE,

@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 
 from bitnexus import ProofError, verify_proof
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.cluster.mixed_releases import bitnexus
 from tests.node.cli_stage import run
 from tests.node.crashing import crash

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.support.node_process import NodeProcess
 from tests.support.secured_cluster import SecuredCluster, command, free_address

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.local.directory import FREE_PORT, Shape, open_directory
-from bitnexus.node.process.errors import ExitCode
 from tests.cluster.up_stage import DEADLINE_S, running, wait_for_ends, wait_for_file
 
 FAKE_CLUSTER = Path(__file__).with_name("run_fake_cluster.py")

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from bitnexus import DeclinedError, LedgerClient, Prepared
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.cluster.mixed_releases import (
     DEADLINE_S,
     NEW,

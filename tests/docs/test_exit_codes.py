@@ -2,8 +2,8 @@
 
 import re
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.local.supervisor import PERMANENT_CODES
-from bitnexus.node.process.errors import ExitCode
 from tests.support.manual import text_of
 
 ROWS = re.findall(r"(?m)^\| (\d+) \| .+ \| (.*) \|$", text_of("reference/configuration.md"))

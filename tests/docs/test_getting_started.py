@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from bitnexus.cluster.cli.start.up import _psql_command
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.local.postgres import find_programs
-from bitnexus.node.process.errors import ExitCode
 from tests.support.manual import code_blocks, examples, examples_in, text_of
 from tests.support.subprocesses import run_captured
 from tools.packages import cluster

@@ -10,8 +10,8 @@ import pytest
 from nacl.signing import SigningKey
 
 from bitnexus import Prepared
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.accounts.signatures import content_of, signed_bytes
-from bitnexus.node.process.errors import ExitCode
 from tests.house_rules import ROOT
 from tests.node.cli_stage import run
 from tests.programs import require_program

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final, NoReturn
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import counted, print_line, write_json
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.system.files.text import TextFileError
 from bitnexus.node.system.printable import printable
 

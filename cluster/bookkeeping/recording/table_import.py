@@ -20,6 +20,7 @@ from bitnexus.cluster.bookkeeping.imports.matching import (
 from bitnexus.cluster.bookkeeping.imports.preview import Preview
 from bitnexus.cluster.bookkeeping.imports.staging import StagedRow, Staging
 from bitnexus.cluster.bookkeeping.recording.report import SHOWN_FAULTS, ImportReport, unchecked
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import (
     counted,
     print_fields,
@@ -28,7 +29,6 @@ from bitnexus.cluster.output import (
     warn,
     write_json,
 )
-from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator

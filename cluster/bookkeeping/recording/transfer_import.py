@@ -46,11 +46,11 @@ from bitnexus.cluster.bookkeeping.reconcile.duplicates import (
 )
 from bitnexus.cluster.bookkeeping.recording.report import ImportReport, Summary, reading
 from bitnexus.cluster.bookkeeping.recording.table_import import ImportOptions, TableImport
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import counted, print_line, progress_bar, warn, write_json
 from bitnexus.consensus.currencies import DECIMALS
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.client.errors import NotFoundError
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.protocol.input.account_requests import NewTransfer, encode_transfer
 from bitnexus.node.protocol.input.identifiers import id_to_bytes

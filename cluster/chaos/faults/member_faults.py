@@ -16,6 +16,7 @@ import msgspec
 from bitnexus.cluster.chaos.fault_context import Effect, FaultContext, SkippedError, choose
 from bitnexus.cluster.chaos.history import Change, Outcome
 from bitnexus.cluster.chaos.sites.site import LOOPBACK
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.local.process import ProcessState, SupervisedProcess
 from bitnexus.cluster.new.node import Introduction, NewNode, init_node, introduce
 from bitnexus.consensus.membership.members import Member, dump_genesis
@@ -35,7 +36,6 @@ from bitnexus.node.config import (
     dump_toml,
 )
 from bitnexus.node.keys.identity import unused_file, unused_text
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.system.files.staged import write_atomically
 
 if TYPE_CHECKING:

@@ -25,10 +25,9 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.cluster.chaos.history import CLIENTS
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.sites.site import Site
-from bitnexus.cluster.errors import ClusterError
+from bitnexus.cluster.errors import ClusterError, CommandError, ExitCode
 from bitnexus.cluster.local.directory import FREE_PORT, Shape, open_directory
 from bitnexus.node.config import join_address, split_address
-from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.cluster.calls import call
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.sites.site import Site, SiteNode, SiteOptions
-from bitnexus.cluster.errors import ClusterError
+from bitnexus.cluster.errors import ClusterError, CommandError, ExitCode
 from bitnexus.cluster.local.process import send_signal
 from bitnexus.cluster.new.node import read_origin
 from bitnexus.cluster.offline.audit import rebuild_block
@@ -34,7 +34,6 @@ from bitnexus.node.config import (
     load_config,
     url_of,
 )
-from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

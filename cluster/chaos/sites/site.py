@@ -22,7 +22,7 @@ from bitnexus.cluster.chaos.sites.proxy import Links, Proxy
 from bitnexus.cluster.chaos.sites.responses import HttpResponses, PortResponses
 from bitnexus.cluster.chaos.sites.sockets import owner_of
 from bitnexus.cluster.chaos.world import World
-from bitnexus.cluster.errors import ClusterError
+from bitnexus.cluster.errors import ClusterError, ExitCode
 from bitnexus.cluster.local.directory import Shape, free_ports, open_directory
 from bitnexus.cluster.local.postgres import PostgresError, SupervisedPostgres
 from bitnexus.cluster.local.process import (
@@ -36,7 +36,6 @@ from bitnexus.cluster.local.process import (
 from bitnexus.cluster.local.supervisor import LOG_FILE, PERMANENT_CODES
 from bitnexus.consensus.quorum import majority_of
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config, split_address, url_of
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.system.files.staged import write_atomically
 
 if TYPE_CHECKING:

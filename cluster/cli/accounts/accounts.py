@@ -16,6 +16,7 @@ from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.proof_report import report_statement
 from bitnexus.cluster.cli.trust_options import TrustOptions
 from bitnexus.cluster.cli.write_options import WriteOptions
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import naming, new_file, open_scratch_file
 from bitnexus.cluster.output import (
     TextTable,
@@ -29,7 +30,6 @@ from bitnexus.cluster.output import (
     warn,
     write_json,
 )
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.input.identifiers import IdSource
 
 if TYPE_CHECKING:

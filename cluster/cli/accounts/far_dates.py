@@ -6,8 +6,8 @@ import sys
 from typing import TYPE_CHECKING
 
 from bitnexus.cluster.bookkeeping.far_dates import far_date_text
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import confirm, print_note
-from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

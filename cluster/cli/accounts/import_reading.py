@@ -16,7 +16,7 @@ from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
 from bitnexus.cluster.bookkeeping.imports.transfers import Row, staged_record
 from bitnexus.cluster.bookkeeping.recording.report import SHOWN_FAULTS, ImportReport, reading
 from bitnexus.cluster.cli.import_input import Pipe, open_input
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 
 if TYPE_CHECKING:
     from pathlib import Path

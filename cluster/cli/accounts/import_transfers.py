@@ -27,8 +27,8 @@ from bitnexus.cluster.cli.import_input import Pipe, open_input
 from bitnexus.cluster.cli.import_options import TransfersRequest
 from bitnexus.cluster.cli.node_options import with_options
 from bitnexus.cluster.cli.write_options import SigningOptions
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import open_scratch_file
-from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from bitnexus.node.client.ledger import LedgerClient

@@ -13,9 +13,9 @@ from bitnexus.cluster.bookkeeping.imports.lookups import for_each, read_rights
 from bitnexus.cluster.bookkeeping.imports.transfers import MARK_KEY
 from bitnexus.cluster.bookkeeping.imports.undo import Imported, Target, schedule
 from bitnexus.cluster.bookkeeping.recording.report import SHOWN_FAULTS, ImportReport
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import confirm, counted, progress_bar, warn, write_json
 from bitnexus.node.client.errors import NotFoundError
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.account_types import Account, DeclinedError
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.protocol.input.signing import keyed_signers

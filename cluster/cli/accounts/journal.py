@@ -16,9 +16,9 @@ from bitnexus.cluster.bookkeeping.reports.journal import Journal
 from bitnexus.cluster.cli.accounts.statement import OutputOption, new_output
 from bitnexus.cluster.cli.ledger_values import MAX_PAGE
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import naming, require_text_suffix
 from bitnexus.cluster.output import counted, print_result, progress_bar, warn
-from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from bitnexus.node.client.ledger import LedgerClient

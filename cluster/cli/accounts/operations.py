@@ -17,12 +17,12 @@ from bitnexus.cluster.bookkeeping.imports.lookups import for_each
 from bitnexus.cluster.cli.accounts.far_dates import question_dates
 from bitnexus.cluster.cli.node_options import with_options
 from bitnexus.cluster.cli.write_options import WriteOptions
+from bitnexus.cluster.errors import CommandError, ExitCode, command_error
 from bitnexus.cluster.files import reading
 from bitnexus.cluster.output import counted, print_line, print_note, print_table, warn, write_json
 from bitnexus.consensus.accounts.operations import Movement, decode_operation
 from bitnexus.node.api.decoding.operation_decoder import read_operations
 from bitnexus.node.client.errors import BatchError, LedgerClientError
-from bitnexus.node.process.errors import CommandError, ExitCode, command_error
 from bitnexus.node.protocol.account_types import Transfer
 from bitnexus.node.protocol.problem_kinds import ProblemError
 

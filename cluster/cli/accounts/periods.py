@@ -11,6 +11,7 @@ from bitnexus.cluster.cli.accounts.far_dates import question_dates
 from bitnexus.cluster.cli.ledger_values import typed_suffix
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.write_options import WriteOptions
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import (
     print_line,
     print_note,
@@ -20,7 +21,6 @@ from bitnexus.cluster.output import (
     write_json,
 )
 from bitnexus.node.client.errors import LedgerClientError
-from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from bitnexus.node.client.ledger import LedgerClient

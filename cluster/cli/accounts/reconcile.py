@@ -35,8 +35,8 @@ from bitnexus.cluster.cli.accounts.reconcile_output import ReportWriter
 from bitnexus.cluster.cli.accounts.statement import SUFFIXES, OutputOption, check_days
 from bitnexus.cluster.cli.import_options import ReadRequest
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import counted, print_note, warn
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.system.files.text import TextFileError
 
 if TYPE_CHECKING:

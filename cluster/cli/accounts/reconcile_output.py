@@ -17,6 +17,7 @@ from bitnexus.cluster.bookkeeping.reconcile.previous import checksum
 from bitnexus.cluster.bookkeeping.reconcile.report import DIFFERENCES
 from bitnexus.cluster.bookkeeping.reports.tables import BYTE_ORDER_MARK, cell_text, csv_line
 from bitnexus.cluster.cli.accounts.statement import new_output, writing_workbook
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import (
     counted,
     cut,
@@ -26,7 +27,6 @@ from bitnexus.cluster.output import (
     warn,
     write_json,
 )
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.system.printable import printable
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
+from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
 from bitnexus.cluster.files import naming, reading
 from bitnexus.cluster.output import print_result, warn
 from bitnexus.cluster.relay.relay import Relay
@@ -22,7 +23,6 @@ from bitnexus.cluster.relay.webhooks import (
     parse_url,
 )
 from bitnexus.node.client.errors import PositionError
-from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.system.aio.hangup import on_hangup
 from bitnexus.node.system.files.folder_lock import DataFolderInUseError, DirectoryLock
 

@@ -22,11 +22,11 @@ from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.ledger_values import print_receipt
 from bitnexus.cluster.cli.node_options import JsonOption, NewFileOption, with_options
 from bitnexus.cluster.cli.write_options import SigningOptions, print_prepared, read_signer
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import naming, reading, write_new
 from bitnexus.cluster.output import confirm, print_result
 from bitnexus.node.client.environment import pinned_cluster_id
 from bitnexus.node.client.prepared import Prepared
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.account_types import Account, PeriodLock, Transfer
 from bitnexus.node.protocol.input.identifiers import IdSource
 from bitnexus.node.protocol.input.signing import new_key_file

@@ -28,8 +28,8 @@ from bitnexus.cluster.cli.accounts.accounts import (
 from bitnexus.cluster.cli.ledger_values import MAX_PAGE, has_account
 from bitnexus.cluster.cli.node_options import ClientOptions, FilterOptions, with_options
 from bitnexus.cluster.cli.trust_options import TrustOptions
+from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
 from bitnexus.cluster.output import TextTable, counted, print_line, print_note
-from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.protocol.account_types import Statement, StatementRow, encode_exact
 from bitnexus.node.protocol.input.times import parse_moment, parse_zone, time_text
 from bitnexus.node.system.printable import printable

@@ -14,6 +14,7 @@ from bitnexus.cluster.cli.accounts.far_dates import question_dates
 from bitnexus.cluster.cli.ledger_values import parse_id, status_text, typed_fields
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.write_options import WriteOptions
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import (
     one_line,
     print_fields,
@@ -24,7 +25,6 @@ from bitnexus.cluster.output import (
     write_json,
 )
 from bitnexus.node.client.errors import RejectedError
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.input.identifiers import IdSource
 
 if TYPE_CHECKING:

@@ -24,8 +24,8 @@ from bitnexus.cluster.cli.accounts.statement import (
     write_file,
 )
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
+from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
 from bitnexus.cluster.output import counted, print_line, print_table, warn, write_json
-from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.protocol.input.account_patterns import AccountPattern
 
 if TYPE_CHECKING:

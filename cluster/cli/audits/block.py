@@ -10,6 +10,7 @@ import typer
 
 from bitnexus.cluster.cli.ledger_values import status_text
 from bitnexus.cluster.cli.node_options import ClientOptions, node_urls, with_options
+from bitnexus.cluster.errors import NO_INDEX, CommandError, ExitCode
 from bitnexus.cluster.output import (
     counted,
     one_line,
@@ -18,7 +19,6 @@ from bitnexus.cluster.output import (
     print_table,
     write_json,
 )
-from bitnexus.node.process.errors import NO_INDEX, CommandError, ExitCode
 
 if TYPE_CHECKING:
     from bitnexus.node.protocol.shapes import BlockDetail

@@ -18,6 +18,7 @@ from bitnexus.cluster.cli.node_options import (
     node_urls,
     with_options,
 )
+from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up, error_text
 from bitnexus.cluster.files import require_text_suffix
 from bitnexus.cluster.offline.audit import rebuild_block
 from bitnexus.cluster.offline.backup import chain_in, committed_index, is_backup, warn_of_duplicate
@@ -30,7 +31,6 @@ from bitnexus.node.client.errors import LedgerClientError, UnavailableError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import ConfigError, load_config
 from bitnexus.node.keys.identity import IdentityError, load_identity
-from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up, error_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -33,6 +33,7 @@ from bitnexus.cluster.cli.proof_report import (
     trust_fields,
 )
 from bitnexus.cluster.cli.trust_options import TrustOptions
+from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
 from bitnexus.cluster.files import keep_file, naming, reading
 from bitnexus.cluster.offline.export_proof import proof_path
 from bitnexus.cluster.output import counted, one_line, print_fields, print_line, warn, write_json
@@ -40,7 +41,6 @@ from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.client.kept_head import KeptHeadError, check_kept_head, latest_head
-from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.proofs.anchor import is_truncated
 from bitnexus.node.proofs.decisions import OUTCOMES, ProvedDecision, verify_decision
 from bitnexus.node.proofs.errors import PaymentError, PolicyError

@@ -26,6 +26,13 @@ from bitnexus.cluster.cli.node_options import (
     node_urls,
 )
 from bitnexus.cluster.cli.trust_options import known_cluster
+from bitnexus.cluster.errors import (
+    CommandError,
+    ExitCode,
+    cleaning_up,
+    exit_on,
+    postgres_errors,
+)
 from bitnexus.cluster.files import checked_location, read_genesis
 from bitnexus.cluster.offline.audit import AuditFailure, audit_index, audit_store
 from bitnexus.cluster.offline.backup import (
@@ -51,13 +58,6 @@ from bitnexus.node.config import (
 )
 from bitnexus.node.index.jobs import confirm_index
 from bitnexus.node.index.stored import open_index, read_secret
-from bitnexus.node.process.errors import (
-    CommandError,
-    ExitCode,
-    cleaning_up,
-    exit_on,
-    postgres_errors,
-)
 from bitnexus.node.recovery.repository.repository import open_repository
 from bitnexus.node.recovery.repository.writer import newest_block
 from bitnexus.node.system.allocator import keep_freed_memory

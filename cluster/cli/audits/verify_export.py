@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from bitnexus.cluster.cli.audits.verify_result import VerifyResult
+from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.cluster.offline.audit import AuditFailure
 from bitnexus.cluster.offline.export_audit import ExportFaultError, audit_export
 from bitnexus.cluster.offline.export_proof import ExportProofError, proof_path
 from bitnexus.cluster.output import progress_bar
-from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
 
 if TYPE_CHECKING:
     from pathlib import Path

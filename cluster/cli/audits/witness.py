@@ -15,6 +15,7 @@ import uvloop
 from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.key_options import key_or_file
 from bitnexus.cluster.cli.node_options import JsonOption
+from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
 from bitnexus.cluster.files import naming, read_genesis, write_new
 from bitnexus.cluster.output import print_fields, print_line, print_result, write_json
 from bitnexus.consensus.membership.members import genesis_block
@@ -22,7 +23,6 @@ from bitnexus.node.api.http import listener
 from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.config import LOCK_FILE, dump_toml, join_address, load_config, split_address
 from bitnexus.node.keys.identity import create_key, load_identity
-from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.proofs.cosignatures import VerifierKey, parse_vkey, verify_cosignatures
 from bitnexus.node.proofs.signed_head import ED25519, HeadError, origin_of
 from bitnexus.node.proofs.witness.client import shared_signer

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from bitnexus.cluster.cli.node_options import LOCATION, JsonOption
+from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.cluster.files import checked_location
 from bitnexus.cluster.offline.backup import (
     LAST_PART,
@@ -25,7 +26,6 @@ from bitnexus.cluster.offline.force_recovery import NO_RECOVERY_KEY
 from bitnexus.cluster.offline.freshness import wait_until_current
 from bitnexus.cluster.output import counted, print_result, progress_bar, warn
 from bitnexus.node.api.messages.serializers import time_text
-from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.node.recovery.repository.check import CheckResult, RepositoryCheck
 from bitnexus.node.recovery.repository.repository import Repository, open_repository
 from bitnexus.node.recovery.repository.writer import append_blocks, newest_block

@@ -16,11 +16,11 @@ from bitnexus.cluster.cli.new_node import (
     print_created,
 )
 from bitnexus.cluster.cli.node_options import JsonOption, node_urls, with_options
+from bitnexus.cluster.errors import postgres_errors
 from bitnexus.cluster.new.node import NewNode, make_restored_node
 from bitnexus.cluster.offline.restore import open_postgres
 from bitnexus.cluster.output import print_result
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
-from bitnexus.node.process.errors import postgres_errors
 from bitnexus.storage.postgres.checkpoint import prepare as prepare_tables
 
 checkpoint_app = typer.Typer(

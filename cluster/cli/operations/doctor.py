@@ -23,6 +23,7 @@ import typer
 
 from bitnexus.cluster.cli.node_options import JsonOption, TimeoutOption
 from bitnexus.cluster.cli.operations.status import format_advice
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.local_node import NoResponseError, certifies, get
 from bitnexus.cluster.offline.backup import open_to_read
 from bitnexus.cluster.offline.chain_builder import roster_of
@@ -45,7 +46,6 @@ from bitnexus.node.keys.file_modes import open_files
 from bitnexus.node.keys.identity import IdentityError, is_unused
 from bitnexus.node.peers.disk_ids import saved_refusal
 from bitnexus.node.peers.http_place import is_unspecified
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.input.times import time_text
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.shapes import Cluster, Problem

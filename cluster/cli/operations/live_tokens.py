@@ -16,9 +16,9 @@ from bitnexus.cluster.cli.operations.token_options import (
     parse_expiry,
     scope_text,
 )
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import print_result, print_table, warn, write_json
 from bitnexus.node.client.environment import TOKEN_VARIABLE
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX, ApiToken, TokenEvent
 
 if TYPE_CHECKING:

@@ -19,6 +19,7 @@ from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.key_options import key_or_file
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.operations.member_state import change_unless, committed_status
+from bitnexus.cluster.errors import CommandError, ExitCode, error_text, exit_code_of
 from bitnexus.cluster.members import POLL_S, add_learner, leaders_view, read_member, to_member
 from bitnexus.cluster.output import (
     print_line,
@@ -38,7 +39,6 @@ from bitnexus.node.client.errors import (
 )
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.peers.http_place import share_http
-from bitnexus.node.process.errors import CommandError, ExitCode, error_text, exit_code_of
 from bitnexus.node.protocol.shapes import Cluster, MembersChanged, NewMember
 from bitnexus.node.runtime.job_meter import JobMeter
 

@@ -11,8 +11,8 @@ import time
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from bitnexus.cluster.cli.operations.status import take_snapshot
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.members import POLL_S
-from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

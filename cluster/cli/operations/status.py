@@ -18,6 +18,13 @@ import typer
 
 from bitnexus.cluster.calls import open_client
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
+from bitnexus.cluster.errors import (
+    CommandError,
+    ExitCode,
+    command_error,
+    error_text,
+    print_error,
+)
 from bitnexus.cluster.output import TextTable, counted, print_line, print_table, write_json
 from bitnexus.consensus.alarms import SAVED_CODES, TWO_HISTORIES_CODES, Alarm
 from bitnexus.node.client.cluster_pin import ClusterPin
@@ -31,13 +38,6 @@ from bitnexus.node.client.http import RequestError, hide_passwords, origin_of
 from bitnexus.node.client.retrying import HttpNodes, Request, is_from_node, problem_of
 from bitnexus.node.config import join_address, url_of
 from bitnexus.node.peers.history_probe import fetch_history
-from bitnexus.node.process.errors import (
-    CommandError,
-    ExitCode,
-    command_error,
-    error_text,
-    print_error,
-)
 from bitnexus.node.protocol.problem_kinds import ProblemKind
 from bitnexus.node.protocol.shapes import Verdict
 

@@ -20,6 +20,7 @@ from bitnexus.cluster.cli.operations.token_options import (
     parse_expiry,
     scope_text,
 )
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import CLIENT_KEY_VARIABLE, naming, write_new
 from bitnexus.cluster.new.access_copy import expand_targets
 from bitnexus.cluster.new.access_merge import Distribution, client_document
@@ -33,7 +34,6 @@ from bitnexus.node.keys.access import (
     remove_client,
     revocations,
 )
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.client_keys import key_text
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX

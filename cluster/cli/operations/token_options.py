@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.token_types import MAX_BOOKING_DAYS
 

@@ -23,6 +23,7 @@ from bitnexus.cluster.cli.ledger_values import (
 )
 from bitnexus.cluster.cli.node_options import ClientOptions, FilterOptions, node_urls, with_options
 from bitnexus.cluster.cli.write_options import WriteOptions
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import (
     TextTable,
     counted,
@@ -35,7 +36,6 @@ from bitnexus.cluster.output import (
     print_table,
     write_json,
 )
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.input.identifiers import IdSource, warn_if_ambiguous
 from bitnexus.node.protocol.input.uuid7 import KEY_ADVICE
 

@@ -59,14 +59,7 @@ from bitnexus.cluster.cli.import_input import (
     piped_batches,
 )
 from bitnexus.cluster.cli.node_options import ClientOptions, node_urls
-from bitnexus.cluster.files import open_scratch_file
-from bitnexus.cluster.output import counted, print_line, progress_bar, write_json
-from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES
-from bitnexus.consensus.block import InvalidTransactionError
-from bitnexus.node.client.errors import AccessError, BatchError, LedgerClientError, UnavailableError
-from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.client.outcomes import PendingBatch
-from bitnexus.node.process.errors import (
+from bitnexus.cluster.errors import (
     ENDING,
     CommandError,
     ExitCode,
@@ -74,6 +67,13 @@ from bitnexus.node.process.errors import (
     error_text,
     exit_code_of,
 )
+from bitnexus.cluster.files import open_scratch_file
+from bitnexus.cluster.output import counted, print_line, progress_bar, write_json
+from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES
+from bitnexus.consensus.block import InvalidTransactionError
+from bitnexus.node.client.errors import AccessError, BatchError, LedgerClientError, UnavailableError
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.client.outcomes import PendingBatch
 from bitnexus.node.protocol.shapes import Receipt
 from bitnexus.node.system.signals import default_action
 

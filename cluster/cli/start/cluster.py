@@ -11,11 +11,11 @@ import typer
 
 from bitnexus.cluster.calls import call
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.members import POLL_S, leaders_view
 from bitnexus.cluster.output import print_result, warn
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.keys.identity import create_key, load_identity
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.shapes import Cluster
 
 

@@ -16,6 +16,7 @@ from bitnexus.cluster.cli.node_options import (
     ReadReplicaOption,
     with_options,
 )
+from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up, exit_on
 from bitnexus.cluster.files import checked_location
 from bitnexus.cluster.new.authority import NODE_DAYS, Authority, expiry_of
 from bitnexus.cluster.new.certificate_copy import CertificateCopy
@@ -44,7 +45,6 @@ from bitnexus.cluster.new.tokens import access_for_new_node
 from bitnexus.cluster.offline.restore import open_source
 from bitnexus.cluster.output import print_line, print_result, warn, write_json
 from bitnexus.node.config import NODE_FILE, is_loopback, split_bucket
-from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up, exit_on
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 from bitnexus.storage.postgres.connection import ConnectionStringError, parameters_of
 

@@ -29,6 +29,7 @@ from bitnexus.cluster.cli.start.recover import (
     print_plan,
     recovery_document,
 )
+from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.cluster.new.directories import copy_host
 from bitnexus.cluster.new.machines import Machine, plan_machines
 from bitnexus.cluster.new.node import cluster_id
@@ -36,7 +37,6 @@ from bitnexus.cluster.output import print_line, write_json
 from bitnexus.cluster.recovery.lost_cluster import restore_cluster
 from bitnexus.cluster.recovery.procedure import RecoveryRequest, load_recovery_key
 from bitnexus.node.config import is_loopback
-from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,13 +9,13 @@ import typer
 
 from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.node_options import JsonOption, with_options
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.kubernetes import holding, operations
 from bitnexus.cluster.kubernetes.kubectl import Kubectl
 from bitnexus.cluster.kubernetes.messages import Join
 from bitnexus.cluster.output import print_line, print_result
 from bitnexus.consensus.membership.members import genesis_block, load_genesis
 from bitnexus.node.client.environment import TOKEN_VARIABLE, environment_token
-from bitnexus.node.process.errors import CommandError, ExitCode
 
 kubernetes_app = typer.Typer(
     cls=OneLineGroup, no_args_is_help=True, help="Operate a ledger that the Helm chart installed."

@@ -8,8 +8,8 @@ from typing import Annotated
 import typer
 
 from bitnexus.cluster.cli.node_options import JsonOption
+from bitnexus.cluster.errors import CommandError, ExitCode, known_errors
 from bitnexus.cluster.output import write_json
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.process.run import run_node
 
 
@@ -25,7 +25,8 @@ def run_command(
     The exit code indicates why the node stopped. --json also prints the reason on stdout.
     """
     try:
-        run_node(data_dir)
+        with known_errors(includes_os_errors=True):
+            run_node(data_dir)
     except CommandError as error:
         if as_json:
             write_json({"exit_code": int(error.exit_code), "error": str(error)})

@@ -24,6 +24,7 @@ from bitnexus.cluster.cli.node_options import (
     node_urls,
     with_options,
 )
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.new.node import (
     NewNode,
     cluster_id,
@@ -36,7 +37,6 @@ from bitnexus.cluster.new.node import (
 from bitnexus.cluster.offline.restore import open_source
 from bitnexus.cluster.output import print_result, warn
 from bitnexus.node.config import load_config
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.recovery.bootstrap import JOIN_FILE
 
 

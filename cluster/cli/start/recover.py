@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from bitnexus.cluster.cli.node_options import LOCATION, JsonOption, UntilOption
+from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.cluster.offline.restore import open_source
 from bitnexus.cluster.output import print_line, write_json
 from bitnexus.cluster.recovery.copies import span_text
@@ -20,7 +21,6 @@ from bitnexus.cluster.recovery.procedure import (
 )
 from bitnexus.cluster.recovery.tokens import RecoveredTokens
 from bitnexus.node.api.messages.serializers import time_text
-from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX
 
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from rich.console import Console
 from rich.text import Text
 
 from bitnexus.cluster.cli.node_options import DEFAULT_NODES, JsonOption, with_options
-from bitnexus.cluster.errors import ClusterError
+from bitnexus.cluster.errors import ClusterError, CommandError, ExitCode
 from bitnexus.cluster.local.demo import check_directory, run_demo
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.postgres import PostgresMissingError, find_programs
@@ -29,7 +29,6 @@ from bitnexus.cluster.local.process import catch_signals
 from bitnexus.cluster.local.supervisor import LOG_FILE, NO_MEMBER, ClusterOptions, LocalCluster
 from bitnexus.cluster.output import counted
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.storage.postgres.connection import (
     ConnectionStringError,
     parameters_of,

@@ -17,10 +17,10 @@ import msgspec
 import typer
 
 from bitnexus.cluster.cli.node_options import JsonOption
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.local_node import NoResponseError, get
 from bitnexus.cluster.output import print_result
 from bitnexus.node.config import load_config
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.shapes import Problem
 
 if TYPE_CHECKING:

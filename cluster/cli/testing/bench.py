@@ -37,9 +37,9 @@ from bitnexus.cluster.bench.scale import measure_growth
 from bitnexus.cluster.bench.stage import BATCH
 from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.node_options import JsonOption
+from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up, exit_on
 from bitnexus.cluster.local.process import raise_file_limit
 from bitnexus.cluster.output import write_json
-from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up, exit_on
 
 if TYPE_CHECKING:
     from bitnexus.cluster.bench.figures import Result

@@ -53,10 +53,10 @@ from bitnexus.cluster.chaos.sites import disk
 from bitnexus.cluster.chaos.sites.joined import faults_at
 from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.node_options import JsonOption, with_options
+from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
 from bitnexus.cluster.local.postgres import PostgresMissingError, find_programs
 from bitnexus.cluster.local.process import catch_signals, raise_file_limit
 from bitnexus.cluster.output import print_result, print_table, write_json
-from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.system.files.staged import names_in
 
 if TYPE_CHECKING:

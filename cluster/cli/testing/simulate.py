@@ -16,6 +16,7 @@ import typer
 
 from bitnexus.cluster.chaos.scenario import find_scenario
 from bitnexus.cluster.cli.node_options import JsonOption, with_options
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import (
     counted,
     print_fields,
@@ -29,7 +30,6 @@ from bitnexus.cluster.simulation.campaign import DECIMALS, KEY_STATES, Summary, 
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario, SimulatedFault
 from bitnexus.cluster.simulation.plans import from_file, from_seed
 from bitnexus.cluster.simulation.world import Result, simulate
-from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

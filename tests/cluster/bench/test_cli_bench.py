@@ -15,7 +15,7 @@ from bitnexus.cluster.bench.figures import Growth, Measure, Workload, read_resul
 from bitnexus.cluster.bench.many_accounts import OWN_WORKLOADS
 from bitnexus.cluster.bench.plan import LEDGER, Plan
 from bitnexus.cluster.bench.run import measure
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.programs import require_program
 from tools.bench.copy_reads import COPY_LOADS

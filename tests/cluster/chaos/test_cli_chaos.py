@@ -18,8 +18,8 @@ from bitnexus.cluster.cli.testing.chaos import (
     _scenario,
     render_progress,
 )
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.local import postgres
-from bitnexus.node.process.errors import CommandError, ExitCode
 from tests.cluster.chaos.ledger_model import Model
 from tests.cluster.chaos.mutations import mutated_history
 from tests.node.cli_stage import run

@@ -21,7 +21,7 @@ from bitnexus.cluster.chaos.scenario import (
     plan,
 )
 from bitnexus.cluster.cli.app import app
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.support.manual import text_of
 
 HEAD = 'name = "one"\nstory = "It happened once."\n'

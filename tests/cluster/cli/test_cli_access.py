@@ -2,10 +2,10 @@
 
 from pathlib import Path
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.keys.access import access_entry
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.rights import Right
 from tests.cluster.cli.submit_files import line_of, recorded_ids, write_lines
 from tests.node.access_stage import CERTIFICATE, credentials_in

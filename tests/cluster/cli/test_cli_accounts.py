@@ -2,9 +2,9 @@
 
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.api.handlers import date_notice
 from bitnexus.node.api.messages import query
-from bitnexus.node.process.errors import ExitCode
 from tests.cluster.cli.tables import cells
 
 

@@ -6,7 +6,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.programs import require_program
 
 

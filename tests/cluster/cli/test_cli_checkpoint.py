@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.protocol.outcomes import CheckpointStatus
 from bitnexus.storage.postgres.schema import SCHEMA_OF_FORMAT
 from tests.node.archive_stage import NEW_NODE

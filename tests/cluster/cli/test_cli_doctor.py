@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from bitnexus.cluster.cli.operations import doctor
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.new.authority import Authority
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.node import VERSION
@@ -15,7 +16,6 @@ from bitnexus.node.api.http.listener import listen
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config
 from bitnexus.node.keys.access import add_client
 from bitnexus.node.peers.disk_ids import Hello, KeyReuseGuard, create_disk_id
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import (
     HealthSummary,
     MemberHealth,

@@ -13,8 +13,8 @@ import typer.main
 
 from bitnexus.cluster.cli import guesses
 from bitnexus.cluster.cli.app import CLUSTER_COMMANDS, COMMANDS, NODE_COMMANDS, app
+from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.cluster.local.supervisor import PERMANENT_CODES
-from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
 from tests.house_rules import ROOT
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
@@ -216,7 +216,7 @@ def test_a_signal_that_got_lost_can_be_sent_again(monkeypatch):
     """Python drops exceptions in destructors. Two signals in quick succession count as one."""
     seconds = iter((10.0, 10.1, 12.0))
     monkeypatch.setattr(
-        "bitnexus.node.process.errors.time", SimpleNamespace(monotonic=lambda: next(seconds))
+        "bitnexus.cluster.errors.time", SimpleNamespace(monotonic=lambda: next(seconds))
     )
     with cleaning_up():
         with pytest.raises(SystemExit) as caught:

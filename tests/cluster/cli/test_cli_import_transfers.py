@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from bitnexus.cluster.bookkeeping.imports import entries
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 
 HEADER = "Buchungstag;Verwendungszweck;Betrag;Saldo;IBAN"
 ROWS = [

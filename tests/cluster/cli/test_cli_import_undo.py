@@ -8,9 +8,9 @@ import pytest
 
 from bitnexus.cluster.bookkeeping.imports import transfers
 from bitnexus.cluster.bookkeeping.imports.undo import import_mark
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.client.errors import UnavailableError
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.input.signing import FileSigner
 from tests.cluster.bookkeeping.imports.bank_files import ENTRIES, camt, mt940, ofx, ofx_xml
 from tests.node.cli_stage import run

@@ -8,11 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from bitnexus.cluster.errors import ExitCode, exit_code_of
 from bitnexus.consensus.membership.members import genesis_block, load_genesis
 from bitnexus.node.config import load_config
 from bitnexus.node.keys.identity import load_identity
-from bitnexus.node.process.errors import ExitCode
-from bitnexus.node.process.run import exit_code_of
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.storage.errors import (
     DamagedStoreError,

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.consensus.membership.members import Member, dump_genesis, genesis_of
 from bitnexus.node.config import load_config
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import BackupStatus, MemberHealth, MemberState, MemberStatus
 from bitnexus.node.recovery.bootstrap import Invitation, load_bootstrap, load_invitation
 from tests.cluster.shared_settings import SHARED, reported

@@ -5,8 +5,8 @@ import socket
 import pytest
 
 from bitnexus import DeclinedError, NotFoundError
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.client.retrying import HttpNodes
-from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from bitnexus.cluster.bookkeeping.far_dates import far_date_text
 from bitnexus.cluster.cli.accounts.far_dates import question_dates
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.cluster.errors import CommandError, ExitCode
 from tests.cluster.cli.tables import csv_rows, sheet_rows
 
 MARCH = "--from 2020-03-01 --at 2020-03-31"

@@ -6,7 +6,7 @@ import pytest
 import typer
 
 from bitnexus.cluster.cli.app import app
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 
 
 def amounts(result):

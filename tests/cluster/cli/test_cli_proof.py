@@ -7,9 +7,9 @@ import httpx
 import pytest
 from nacl.signing import SigningKey
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.membership.members import Genesis, dump_genesis, genesis_of
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.proofs.signed_head import parse_head
 from bitnexus.node.protocol.outcomes import NodeReceipt
 from tests.node.cli_stage import run, serving

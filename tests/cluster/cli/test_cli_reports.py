@@ -11,7 +11,7 @@ from urllib.parse import unquote
 import pytest
 
 from bitnexus.cluster.bookkeeping.reports import workbook
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.protocol.input.account_requests import NewTransfer
 from tests.cluster.cli.tables import csv_rows, sheet_rows
 from tests.programs import require_program

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.new import access_merge
 from bitnexus.node.keys.access import load_clients, remove_client, revocations
-from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
 
 NODES = ("node1", "node2")

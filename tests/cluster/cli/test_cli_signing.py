@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.cluster.cli.tables import cells
 from tests.node.cli_stage import run
 from tests.node.nowhere import NOWHERE

@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 
 from bitnexus.cluster.cli.app import app
 from bitnexus.cluster.cli.testing.simulate import SimulateOptions, parse_seeds, run_simulate
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.cluster.errors import CommandError, ExitCode
 from tests.cluster.simulation.defects import DEFECTS
 
 

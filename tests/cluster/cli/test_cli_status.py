@@ -11,10 +11,10 @@ import msgspec
 import pytest
 
 from bitnexus.cluster.cli.operations.status import StatusSnapshot, take_snapshot
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.new import authority
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.outcomes import (
     BackupStatus,
     HealthSummary,

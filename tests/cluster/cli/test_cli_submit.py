@@ -14,8 +14,8 @@ import pytest
 
 from bitnexus.cluster.bookkeeping.imports.series import Series
 from bitnexus.cluster.cli.records import submit as cli_submit
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
 from tests.cluster.cli.submit_files import line_of, recorded_ids, write_lines
 from tests.house_rules import ROOT

@@ -8,8 +8,8 @@ import tomllib
 import httpx
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.keys.access import changes_between, clients_digest, load_clients
-from bitnexus.node.process.errors import ExitCode
 from tests.node.access_stage import bearer, guarded
 from tests.node.cli_stage import run
 

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from bitnexus.cluster.cli.start.up import Reporter, _lines
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.local.supervisor import ClusterView, MemberView, node_command
-from bitnexus.node.process.errors import ExitCode
 
 
 @pytest.mark.parametrize("as_json", [True, False])

@@ -11,11 +11,11 @@ from typing import NamedTuple
 import pytest
 
 from bitnexus.cluster.cli.audits import verify
+from bitnexus.cluster.errors import CommandError, ExitCode, known_errors
 from bitnexus.cluster.offline.audit import Step
 from bitnexus.consensus.block import encode_transaction, transaction_id
 from bitnexus.consensus.membership.members import dump_genesis, genesis_of
 from bitnexus.consensus.ready import HardState
-from bitnexus.node.process.errors import CommandError, ExitCode, known_errors
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedStoreError
 from bitnexus.storage.index.recent import Place

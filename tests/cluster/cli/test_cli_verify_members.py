@@ -5,8 +5,8 @@ import asyncio
 import psycopg
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.membership.changes import ChangeKind
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
 from tests.node.archive_stage import make_folder
 from tests.node.cli_stage import run, serving

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from bitnexus.cluster.cli.start import wait
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.local_node import NoResponseError
-from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
 
 HOUR_S = 3_600

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.node.books_stage import pay
 from tests.node.cli_stage import run
 

@@ -6,10 +6,10 @@ import pytest
 
 from bitnexus.cluster.chaos.history import HistoryError, HistoryReader
 from bitnexus.cluster.chaos.scenario import ScenarioError, load_scenario
+from bitnexus.cluster.errors import CommandError
 from bitnexus.cluster.members import read_member
 from bitnexus.node.config import ConfigError, load_config
 from bitnexus.node.keys.access import add_client, load_clients
-from bitnexus.node.process.errors import CommandError
 from bitnexus.node.protocol.rights import Right
 from tests.house_rules import ROOT
 

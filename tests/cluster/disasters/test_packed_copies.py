@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.cluster.disasters.generator import Run, Scenario
 from tests.cluster.disasters.machines import CommandFailedError, Site, script
 from tests.cluster.disasters.procedures import BACKUPS, RECOVERED, RESTORING

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.cluster.disasters.ledger import Ledger
 from tests.cluster.disasters.machines import CommandFailedError, Site
 from tests.cluster.disasters.procedures import Operator

@@ -13,6 +13,7 @@ from contextlib import suppress
 
 import pytest
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.kubernetes import founding, gate, joining
 from bitnexus.cluster.kubernetes.messages import Claim, Join, MakeGenesis
 from bitnexus.cluster.kubernetes.pod import Pod
@@ -21,7 +22,6 @@ from bitnexus.cluster.new.node import Introduction
 from bitnexus.consensus.membership.members import Member, load_genesis
 from bitnexus.node.config import load_config
 from bitnexus.node.keys.identity import create_key, load_identity, mark_used
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.recovery.bootstrap import Invitation
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 

@@ -6,12 +6,12 @@ from unittest.mock import create_autospec
 
 import pytest
 
+from bitnexus.cluster.errors import CommandError
 from bitnexus.cluster.kubernetes import operations
 from bitnexus.cluster.kubernetes.kubectl import GATE, NODE, Kubectl, PodState, ReleaseState
 from bitnexus.cluster.kubernetes.messages import Claim, Join, Response
 from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis
 from bitnexus.node.keys.identity import create_key
-from bitnexus.node.process.errors import CommandError
 
 PODS = ("books-0", "books-1", "books-2")
 

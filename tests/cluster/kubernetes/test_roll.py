@@ -6,9 +6,9 @@ from subprocess import CompletedProcess
 
 import pytest
 
+from bitnexus.cluster.errors import CommandError
 from bitnexus.cluster.kubernetes.kubectl import KubectlError, PodState, ReleaseState
 from bitnexus.cluster.kubernetes.operations import roll
-from bitnexus.node.process.errors import CommandError
 
 
 class FakeKubectl:

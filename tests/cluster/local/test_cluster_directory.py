@@ -7,13 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.cluster.errors import ClusterError
+from bitnexus.cluster.errors import ClusterError, ExitCode
 from bitnexus.cluster.local import directory as directory_module
 from bitnexus.cluster.local.directory import FREE_PORT, Shape, check_ports, open_directory
 from bitnexus.consensus.membership.members import load_genesis
 from bitnexus.node.config import load_config, split_address
 from bitnexus.node.keys.identity import load_identity
-from bitnexus.node.process.errors import ExitCode
 
 ANY_PORTS = Shape(http_port=FREE_PORT)
 

@@ -14,6 +14,7 @@ from uuid import UUID
 import pytest
 
 from bitnexus import Node
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.new.node import Introduction, NewNode, init_node
 from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.block import transaction_id
@@ -23,7 +24,6 @@ from bitnexus.node.config import load_config
 from bitnexus.node.index.range_audit import audit_range
 from bitnexus.node.index.stored import open_index, read_secret
 from bitnexus.node.keys.identity import IdentityError, load_identity, unused_text
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import LostChainError
 from bitnexus.node.recovery.bootstrap import Invitation, load_bootstrap, open_chain
 from bitnexus.node.runtime.deferred_audit import DeferredAudit

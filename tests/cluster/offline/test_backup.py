@@ -11,10 +11,10 @@ from hashlib import sha256
 import lmdb
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.offline.force_recovery import NO_RECOVERY_KEY
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.index.stored import open_index
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.storage.chain.store import ChainStore
 from tests.node.archive_stage import (
     BLOCKS,

@@ -11,6 +11,7 @@ from functools import partial
 import pytest
 
 from bitnexus.cluster.cli.audits.verify import verify_directory
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.offline import audit, pipeline
 from bitnexus.cluster.offline.audit import ChainAuditor, audit_blocks
 from bitnexus.cluster.offline.range_check import PartialBooks, confirm_range
@@ -20,7 +21,6 @@ from bitnexus.consensus.block import tip_after
 from bitnexus.node.index.range_audit import RangeReport, audit_range
 from bitnexus.node.index.stored import open_index
 from bitnexus.node.index.workers import Workers
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.runtime import deferred_audit
 from bitnexus.node.system.files.pending_audit import PENDING_AUDIT_FILE, load_pending, save_pending
 from bitnexus.storage.index.store import IndexStore

@@ -9,11 +9,11 @@ import msgspec
 import psycopg
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.block import decode_transaction, encode_transaction
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.config import load_config
 from bitnexus.node.keys.identity import is_unused
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.storage.postgres.checkpoint import _copy_blocks, _copy_transactions
 from tests.node.archive_stage import NEW_NODE, bytes_of, chain_of, interrupt
 from tests.node.cli_stage import run

@@ -9,13 +9,13 @@ import pytest
 from psycopg import errors
 from psycopg.conninfo import make_conninfo
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.offline.export import What
 from bitnexus.cluster.offline.export_audit import ExportFaultError, audit_export
 from bitnexus.consensus.accounts.blocks import BlockBuilder
 from bitnexus.consensus.accounts.results import DeclineReason
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.input import operations
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
 from bitnexus.storage.postgres.compare import compare

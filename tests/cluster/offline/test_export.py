@@ -7,9 +7,9 @@ from dataclasses import replace
 import msgspec
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.offline.audit import rebuild_block
 from bitnexus.consensus.block import decode_transaction
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.shapes import BlockDetail

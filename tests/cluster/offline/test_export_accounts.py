@@ -2,10 +2,10 @@
 
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.offline import export as export_module
 from bitnexus.cluster.offline.export import What
 from bitnexus.cluster.offline.export_audit import ExportFaultError, audit_export
-from bitnexus.node.process.errors import ExitCode
 from tests.node.archive_stage import export_blocks, json_lines, proof_format
 from tests.storage.bank import ANN, BALANCES, BEN, EVE, Bank, replaced_in, signed
 from tests.storage.builders import make_transaction

@@ -7,6 +7,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.offline.export import MARKED_BYTES, BrokenChainError, What, lines_of
 from bitnexus.cluster.offline.export import export as write_export
 from bitnexus.cluster.offline.export_audit import ExportFaultError, audit_export
@@ -15,7 +16,6 @@ from bitnexus.consensus.block import SIGNATURE_BYTES, assemble_block
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.consensus.membership.members import dump_genesis, genesis_of
 from bitnexus.consensus.merkle import transactions_root
-from bitnexus.node.process.errors import ExitCode
 from tests.node.archive_stage import BLOCKS, back_up, make_folder
 from tests.node.cli_stage import run
 from tests.node.proofs.tampering import field_edits, repeated_keys

@@ -8,9 +8,9 @@ import pytest
 
 from bitnexus import DeclinedError, Node, NodeConfig
 from bitnexus.cluster.cli.audits.verify import verify_directory
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.offline.audit import audit_index
 from bitnexus.cluster.offline.linked_chain import LinkedChain
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.storage.chain.salvage import Salvage, known_membership
 from bitnexus.storage.index.store import IndexStore
 from bitnexus.storage.lmdb.environment import META

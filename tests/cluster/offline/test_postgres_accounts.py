@@ -7,12 +7,12 @@ from tempfile import TemporaryFile
 import psycopg
 import pytest
 
+from bitnexus.cluster.errors import CommandError
 from bitnexus.cluster.offline.audit import ChainAuditor, audit_store
 from bitnexus.cluster.offline.chain_builder import ChainRefusedError
 from bitnexus.cluster.offline.postgres_tail import extend_from_postgres
 from bitnexus.cluster.offline.restore import open_postgres, restore_chain, restore_errors
 from bitnexus.cluster.offline.tail import Tail
-from bitnexus.node.process.errors import CommandError
 from bitnexus.node.recovery.startup_repair.from_postgres import read_archive
 from bitnexus.storage.chain.store import ChainStore
 from tests.storage.bank import Bank, stored_chain

@@ -6,12 +6,12 @@ from contextlib import closing
 
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.membership.changes import Change, ChangeKind, recorded_change
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.config import load_config
 from bitnexus.node.keys.identity import is_unused, unused_file, unused_text
 from bitnexus.node.peers.disk_ids import DISK_IDS_FILE, create_disk_id
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import LostChainError
 from bitnexus.node.recovery.bootstrap import open_chain
 from bitnexus.storage.chain.store import ChainStore

@@ -6,10 +6,10 @@ import shutil
 import psycopg
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.offline import tail
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.config import dump_toml
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.recovery.repository.repository import open_repository
 from tests.node.archive_stage import back_up, bytes_of, chain_of, make_folder
 from tests.node.cli_stage import run

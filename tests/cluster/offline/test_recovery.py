@@ -9,11 +9,11 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.membership.changes import Change, ChangeKind, recorded_change
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.api.messages.serializers import time_text
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.recovery.bootstrap import JOIN_FILE, Invitation, dump_invitation
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.storage.chain.store import ChainStore

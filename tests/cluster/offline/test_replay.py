@@ -6,6 +6,7 @@ from contextlib import closing
 import msgspec
 import pytest
 
+from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.offline.audit import (
     ChainAuditor,
     audit_index,
@@ -19,7 +20,6 @@ from bitnexus.consensus.accounts.amounts import format_units
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.membership.members import dump_genesis, genesis_of
 from bitnexus.node.api.messages.serializers import verifiable_block
-from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.shapes import BlockDetail
 from bitnexus.storage.chain.salvage import known_membership
 from bitnexus.storage.chain.store import ChainStore

@@ -5,11 +5,11 @@ import signal
 
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.node.config import load_config
 from bitnexus.node.keys.identity import is_unused
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import LostChainError
 from bitnexus.node.recovery.bootstrap import load_bootstrap, open_chain
 from tests.node.archive_stage import (

@@ -9,9 +9,9 @@ from random import Random
 import pytest
 
 from bitnexus import Policy, PolicyError, verify_statement
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.api.handlers import account_proofs
 from bitnexus.node.books import booking_dates
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.proofs import make
 from tests.node.api_fixture import problem_of
 from tests.node.cli_stage import run

@@ -16,7 +16,7 @@ from bitnexus import (
     UsageError,
     id_to_uuid,
 )
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.protocol.input import identifiers
 from bitnexus.testing import MemoryLedger
 from tests.support.subprocesses import run_captured

@@ -6,10 +6,10 @@ import httpx
 import pytest
 
 from bitnexus import AccessError, Ledger, Node, NodeConfig, NotFoundError, ProtocolError, UsageError
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.keys.access import access_entry
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.input.references import id_of_reference
 from bitnexus.node.protocol.rights import Right
 from tests.node.api_fixture import TRANSACTIONS, problem_of

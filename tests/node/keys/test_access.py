@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys import access
 from bitnexus.node.keys.access import (
@@ -18,7 +19,6 @@ from bitnexus.node.keys.access import (
     load_clients,
     remove_client,
 )
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.rights import ALL_RIGHTS, Right
 from tests.node.cli_stage import run
 

@@ -8,10 +8,10 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.membership.members import genesis_block, load_genesis
 from bitnexus.node.keys.identity import unused_file
 from bitnexus.node.peers.disk_ids import DISK_IDS_FILE, KeyReuseGuard
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import LostChainError, NodeFailedError
 from bitnexus.node.recovery.bootstrap import open_chain
 from bitnexus.node.runtime.node import Node

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from bitnexus import DeclinedError, UsageError, verify_payment
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.accounts.results import decode_result
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.proofs.decisions import OUTCOMES
 from bitnexus.node.proofs.disclosure import owner_of
 

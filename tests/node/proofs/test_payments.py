@@ -16,7 +16,7 @@ from bitnexus import (
     verify_proof,
     verify_statement,
 )
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.node.proofs.payment_cases import CAPTURE, CASES, HOLD, NETTED, PAID, RECORD
 from tests.node.proofs.tampering import FORGED_NAME, SHOP, edited

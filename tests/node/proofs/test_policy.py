@@ -12,7 +12,7 @@ from bitnexus import (
     verify_proof,
     verify_statement,
 )
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMAT
 from bitnexus.node.proofs.verify import format_of
 from tests.node.cli_stage import run

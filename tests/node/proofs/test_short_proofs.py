@@ -6,7 +6,7 @@ import re
 import pytest
 
 from bitnexus import ProofError, verify_decision, verify_statement
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.browser.proof_cases import VECTORS
 from tests.node.cli_stage import run
 from tests.node.proofs.bank import lines

@@ -8,9 +8,9 @@ from cryptography.hazmat.primitives.asymmetric import ec, x25519
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from bitnexus.cluster.cli.key_options import key_or_file
+from bitnexus.cluster.errors import CommandError
 from bitnexus.node.config import ConfigError, NodeConfig
 from bitnexus.node.keys.identity import create_key
-from bitnexus.node.process.errors import CommandError
 from bitnexus.node.proofs.witness.witness import Witness
 from bitnexus.node.protocol.client_keys import parse_client_key
 from bitnexus.node.protocol.input.operations import public_key

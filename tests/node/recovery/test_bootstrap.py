@@ -5,12 +5,11 @@ from random import Random
 
 import pytest
 
+from bitnexus.cluster.errors import ExitCode, exit_code_of
 from bitnexus.consensus.membership.changes import Change, ChangeKind, change_transaction
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.membership.members import Member, genesis_of
 from bitnexus.node.keys.identity import Identity, create_identity, unused_file
-from bitnexus.node.process.errors import ExitCode
-from bitnexus.node.process.run import exit_code_of
 from bitnexus.node.protocol.outcomes import LostChainError
 from bitnexus.node.recovery.bootstrap import Bootstrap, Invitation, open_chain
 from bitnexus.storage.chain.store import ChainStore

@@ -12,10 +12,9 @@ import subprocess
 import msgspec
 import pytest
 
+from bitnexus.cluster.errors import ExitCode, exit_code_of
 from bitnexus.node.config import NODE_FILE, NodeConfig, dump_toml
 from bitnexus.node.index.process_handle import IndexDiskFailedError, Indexer
-from bitnexus.node.process.errors import ExitCode
-from bitnexus.node.process.run import exit_code_of
 from bitnexus.node.protocol.outcomes import NodeFailedError, NodeReceipt, Refusal, RefusalReason
 from bitnexus.node.recovery.startup_repair.at_start import prepare_restart
 from bitnexus.node.runtime.monitors.disk_space import AHEAD_BYTES, RESUME_BYTES

@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager
 import pytest
 from msgspec.structs import replace
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.peers.history_probe import ClusterHistory
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.runtime.monitors import history_watch
 from bitnexus.node.runtime.node import Node
 from tests.node.cli_stage import run

@@ -31,6 +31,7 @@ _MOVED_IN_NODE = {
 _MOVED_CHECKS = ("case", "conditions", "effects", "growth", "judge", "service")
 """The modules with the classes in the verdict of a fault test."""
 _NEW_NAMES = {
+    "bitnexus.node.process.errors": "bitnexus.cluster.errors",
     **{f"bitnexus.node.{old}": f"bitnexus.node.{new}" for old, new in _MOVED_IN_NODE.items()},
     **{
         f"bitnexus.cluster.chaos.{name}": f"bitnexus.cluster.chaos.checks.{name}"

@@ -6,7 +6,7 @@ from uuid import UUID
 
 import pytest
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.node.nowhere import NOWHERE

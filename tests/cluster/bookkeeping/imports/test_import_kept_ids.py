@@ -6,7 +6,7 @@ from uuid import NAMESPACE_OID, uuid5
 import pytest
 
 from bitnexus import ConflictError
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 
 
 class Sales:

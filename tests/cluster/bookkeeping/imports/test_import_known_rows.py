@@ -9,11 +9,11 @@ import msgspec
 import pytest
 
 from bitnexus.cluster.bookkeeping.imports import lookups
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.block import decode_transaction
 from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.keys.access import STRICT_IDS, access_entry
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
 from bitnexus.node.protocol.rights import Right
 from tests.node.cli_stage import run, serving

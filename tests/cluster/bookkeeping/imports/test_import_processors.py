@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 
 HERE = Path(__file__).parent
 PAGE = (

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.node.nowhere import NOWHERE
 from tests.node.workbook_file import write_workbook

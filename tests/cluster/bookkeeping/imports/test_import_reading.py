@@ -6,7 +6,7 @@ import pytest
 
 from bitnexus.cluster.cli.accounts.import_reading import read_statement
 from bitnexus.cluster.cli.import_options import ReadRequest
-from bitnexus.node.process.errors import CommandError
+from bitnexus.cluster.errors import CommandError
 from tests.cluster.bookkeeping.imports.bank_files import ENTRIES, camt
 
 

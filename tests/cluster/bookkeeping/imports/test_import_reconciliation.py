@@ -4,8 +4,8 @@ import itertools
 
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.process.errors import ExitCode
 
 HEADER = "Date,Text,Amount,Balance"
 JANUARY = ["2026-01-05,Capital,1000.00,1100.00", "2026-01-20,Rent,-300.00,800.00"]

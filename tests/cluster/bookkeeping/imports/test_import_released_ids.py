@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from bitnexus import DeclinedError, NewTransaction, NewTransfer
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 
 VECTORS = json.loads((Path(__file__).parent / "imported_by_0_3.json").read_text(encoding="utf-8"))
 """Files with the output of 0.3.0's `submit --dry-run --json` and `import --dry-run --json`."""

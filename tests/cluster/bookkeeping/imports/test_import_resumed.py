@@ -9,8 +9,8 @@ import sys
 import msgspec
 import pytest
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.block import decode_transaction
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
 from tests.house_rules import ROOT
 from tests.node.cli_stage import DEADLINE_S, run, serving

@@ -8,7 +8,7 @@ from decimal import Decimal
 
 import pytest
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.cluster.bookkeeping.imports.corpus import spellings
 from tests.cluster.bookkeeping.imports.corpus.files import Entry, Layout, draw_entries, draw_signs
 from tests.node.cli_stage import run

@@ -8,7 +8,7 @@ from decimal import Decimal
 import pytest
 
 from bitnexus.cluster.bookkeeping.imports import transfer_recording
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 
 _NUMBERS = itertools.count()
 OWN = "--account @bank --counter-account @other"

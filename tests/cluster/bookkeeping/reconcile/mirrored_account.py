@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from bitnexus import NewTransfer
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 
 DIFFERS = ExitCode.NOT_RECONCILED
 MARCH, APRIL, MAY = (

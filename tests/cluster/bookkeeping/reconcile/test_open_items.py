@@ -14,7 +14,7 @@ import pytest
 import xlsxwriter
 from python_calamine import CalamineWorkbook
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.cluster.bookkeeping.reconcile.mirrored_account import (
     APRIL,
     DIFFERS,

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.cluster.bookkeeping.imports import bank_files
 
 DIFFERS = ExitCode.NOT_RECONCILED

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from python_calamine import CalamineWorkbook
 
-from bitnexus.node.process.errors import ExitCode
+from bitnexus.cluster.errors import ExitCode
 from tests.cluster.bookkeeping.reports.seeded_books import ACCOUNTS, balances, sums
 from tests.programs import require_program
 

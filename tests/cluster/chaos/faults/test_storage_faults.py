@@ -22,7 +22,7 @@ from bitnexus.cluster.chaos.sites import disk as disk_module
 from bitnexus.cluster.chaos.sites.disk import LIBRARY, Disk, Store, flip_bits, lose_unsynced
 from bitnexus.cluster.chaos.sites.site import Site, SiteOptions
 from bitnexus.cluster.cli.testing import chaos
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.cluster.errors import CommandError, ExitCode
 from tests.programs import require_program
 
 PAGE = 4_096

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from bitnexus.cluster.chaos.faults import member_faults
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.local.process import Program, SupervisedProcess
-from bitnexus.node.process.errors import ExitCode
 from tests.support.waiting import until
 
 

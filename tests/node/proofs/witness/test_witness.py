@@ -12,8 +12,8 @@ import httpx
 import pytest
 from nacl.signing import SigningKey
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.merkle import EMPTY_ROOT, consistency_proof, leaf_hash, root_of_leaves
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.proofs.cosignatures import VerifierKey, verify_cosignatures
 from bitnexus.node.proofs.signed_head import ED25519, Head, parse_head, signature_line
 from bitnexus.node.proofs.witness.protocol import encode_submission

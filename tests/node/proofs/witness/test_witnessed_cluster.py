@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from bitnexus import LedgerClient, Policy, PolicyError, verify_proof, verify_statement
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.config import ConfigError, dump_toml
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.proofs.cosignatures import parse_vkey, verify_cosignatures
 from bitnexus.node.proofs.signed_head import parse_head
 from bitnexus.node.protocol.input.signing import FileSigner

@@ -6,9 +6,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.block import Sealer, tip_after
 from bitnexus.consensus.membership.changes import RecoveryKeyChange, change_transaction
-from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.recovery.repository.repository import RECOVERY_KEYS, open_repository
 from tests.node.archive_stage import make_folder
 from tests.node.cli_stage import run

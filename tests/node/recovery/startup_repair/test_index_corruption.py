@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 import bitnexus.storage.lmdb.environment
+from bitnexus.cluster.errors import CommandError
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.index import process as index_process
@@ -19,7 +20,6 @@ from bitnexus.node.index.process_handle import (
     IndexerKilledError,
 )
 from bitnexus.node.process import run as cli_run
-from bitnexus.node.process.errors import CommandError
 from bitnexus.node.process.run import MOST_REPAIRS, REPAIRS_WITHIN_S, _serve_once
 from bitnexus.node.protocol.outcomes import NodeFailedError, RefusalReason, TransactionState
 from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE, prepare_restart
@@ -212,7 +212,7 @@ def test_only_immediately_recurring_damage_ends_the_process(tmp_path, monkeypatc
         return None if next(ends) == 40 else IndexMismatchError("for a test")
 
     monkeypatch.setattr(cli_run, "_serve_once", live)
-    with pytest.raises(CommandError) if lives < 40 else nullcontext():
+    with pytest.raises(cli_run.UnrepairedError) if lives < 40 else nullcontext():
         asyncio.run(cli_run._serve(config, Credentials(config), now_s=lambda: next(times)))
     assert lives + 1 == next(ends)
 

@@ -10,6 +10,7 @@ import msgspec
 import pytest
 import structlog
 
+from bitnexus.cluster.errors import ExitCode, exit_code_of
 from bitnexus.cluster.offline.force_recovery import plan_recovery, recover
 from bitnexus.consensus.block import Sealer
 from bitnexus.consensus.membership.changes import Change, ChangeKind, Membership, change_transaction
@@ -18,8 +19,6 @@ from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.config import LOCK_FILE
 from bitnexus.node.index.process_handle import Indexer
-from bitnexus.node.process.errors import ExitCode
-from bitnexus.node.process.run import exit_code_of
 from bitnexus.node.protocol.outcomes import LostChainError, NodeFailedError
 from bitnexus.node.recovery.bootstrap import (
     JOIN_FILE,
