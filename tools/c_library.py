@@ -55,6 +55,7 @@ FALLBACK_TESTS: Final = (
     "tests/e2e",
 )
 TESTS: Final = {"sanitized": EQUIVALENCE_TESTS, "absent": FALLBACK_TESTS}
+SOURCES: Final = ("consensus/_hashing.c", "node/books/_account_responses.c")
 SANITIZE: Final = ("-O1", "-g", "-fsanitize=address,undefined", "-fno-sanitize-recover=all")
 ASSERT_LIBRARY: Final = """\
 import sys
@@ -88,14 +89,14 @@ def copy_environment(directory: Path) -> Path:
 
 def run_tests(variant: str, tests: list[str], directory: Path) -> int:
     """Build the variant, assert that Python loads no other library, and run pytest."""
-    sources = copy_environment(directory) / "consensus"
+    package = copy_environment(directory)
     python = directory / "bin" / "python"
     variables = sealed(os.environ) | {"PATH": f"{python.parent}{os.pathsep}{os.environ['PATH']}"}
     library = None
     if variant == "sanitized":
-        library = sources / "_compiled.so"
-        build = ("cc", *SANITIZE, "-shared", "-fPIC", "_hashing.c", "_accounts.c", "-o", library)
-        subprocess.run(build, cwd=sources, check=True)
+        library = package / "consensus" / "_compiled.so"
+        build = ("cc", *SANITIZE, "-shared", "-fPIC", *SOURCES, "-o", library)
+        subprocess.run(build, cwd=package, check=True)
         variables |= {
             "LD_PRELOAD": str(asan_runtime()),
             "ASAN_OPTIONS": "detect_leaks=0:malloc_context_size=0",

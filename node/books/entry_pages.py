@@ -12,7 +12,7 @@ from __future__ import annotations
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.consensus.accounts.fast_path import EntryText, describe_entries
+from bitnexus.node.books.compiled_views import EntryText, describe_entries
 from bitnexus.node.books.decision_sets import LARGE_BYTES, DecisionSet, in_sets
 from bitnexus.node.books.read_budget import charge
 from bitnexus.storage.errors import DamagedBlockError

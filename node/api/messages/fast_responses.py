@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from bitnexus.consensus.accounts.fast_path import GAP, describe_transfers
+from bitnexus.node.books.compiled_views import GAP, describe_transfers
 from bitnexus.node.protocol.account_types import Transfer
 from bitnexus.node.protocol.input.times import time_text
 from bitnexus.node.protocol.outcomes import Decided

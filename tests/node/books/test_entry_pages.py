@@ -9,14 +9,13 @@ from types import SimpleNamespace
 import pytest
 from msgspec import structs
 
-from bitnexus.consensus.accounts import fast_path
 from bitnexus.consensus.accounts.groups import link
 from bitnexus.consensus.accounts.operations import Draw
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.compiled import LIBRARY
 from bitnexus.consensus.decisions import decode_stored
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.books import account_reads, read_budget
+from bitnexus.node.books import account_reads, compiled_views, read_budget
 from bitnexus.node.books.account_reads import AccountReader, EntryQuery
 from bitnexus.node.books.queries import QueryService
 from bitnexus.node.protocol.input.operations import (
@@ -143,7 +142,7 @@ def both_ways(monkeypatch, history, account, **query):
     """Assert that Python alone returns the same pages, and return them."""
     pages = history.pages(account, **query)
     with monkeypatch.context() as patch:
-        patch.setattr(fast_path, "LIBRARY", None)
+        patch.setattr(compiled_views, "LIBRARY", None)
         assert history.pages(account, **query) == pages
     return pages
 
@@ -259,7 +258,7 @@ def test_the_library_needs_about_as_much_memory_as_python(monkeypatch, texts):
     books.follow(books.decide(*(follow_up_operation("capture", f"h{n}") for n in range(100))))
     history, peaks = History(books.decisions.values()), []
     for library in (None, LIBRARY):
-        monkeypatch.setattr(fast_path, "LIBRARY", library)
+        monkeypatch.setattr(compiled_views, "LIBRARY", library)
         tracemalloc.start()
         asyncio.run(history.reader.entries(EntryQuery("bank", history.last_index, 1_000)))
         peaks.append(tracemalloc.get_traced_memory()[1])
@@ -277,7 +276,7 @@ def test_the_library_stays_within_malformed_decisions(seed):
             at = random.randrange(len(raw))
             changed = raw[:at] + random.randbytes(1) + raw[at + 1 :]
             stamps = [(2**64 - 1, 0, random.choice([0, 2**64 - 1]))] * 2
-            _, truncated = fast_path.describe_entries(
+            _, truncated = compiled_views.describe_entries(
                 [changed, raw[:at]], stamps, names[0], shows_authors=True
             )
             assert truncated is None
