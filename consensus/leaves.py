@@ -28,6 +28,8 @@ def leaves_of(transactions: Sequence[bytes]) -> Sequence[bytes]:
 
     Raises InvalidTransactionError unless every decision is canonically encoded, so the leaves
     determine every byte of the transactions.
+
+    Twin: `ledger_hash_decisions` in `consensus/_account_index.c`.
     """
     if min(transactions, default=RECORD_MARK) >= RECORD_MARK:
         return transactions

@@ -52,7 +52,10 @@ DEADLINE_SHIFT: Final = 40
 
 
 def subjects_of(decision: Decision) -> list[str]:
-    """Return the subjects under which the index lists a decision."""
+    """Return the subjects under which the index lists a decision.
+
+    Twin: `ledger_list_subjects` in `consensus/_account_index.c`.
+    """
     operation, subjects = decision.operation, []
     for result in decision.results:
         if isinstance(result, AccountState):

@@ -55,7 +55,10 @@ def id_to_uuid(given: IdLike, /) -> UUID:
 
 
 def id_to_bytes(given: IdLike) -> bytes:
-    """Return the 16 bytes of `id_to_uuid`. Raises ValueError."""
+    """Return the 16 bytes of `id_to_uuid`. Raises ValueError.
+
+    Twin: `bitnexus.id_to_uuid` in `storage/postgres/revisions/search_functions.sql`.
+    """
     if not isinstance(given, str):
         if type(given) is bytes and len(given) == _UUID_BYTES:
             return given

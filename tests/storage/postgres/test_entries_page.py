@@ -19,10 +19,8 @@ pytestmark = pytest.mark.postgres
 
 PAGE = "SELECT * FROM bitnexus.entries_page(%s, %s, %s)"
 NAMES = ("a", "a:1", "a:10", "B")
-SAME_FIELDS = (
-    *("version", "kind", "currency", "position"),
-    *("memo", "reference", "counterparties"),
-)
+OMITTED_FIELDS = {"signers", "author", "freeze"}
+"""Every other field of an entry must be a column, so a new field cannot miss the function."""
 WITHOUT_AUTHORS = "bitnexus.entries, bitnexus.transfers, bitnexus.balances"
 NARROW_PARTITIONS = """
     DROP TABLE bitnexus.blocks_0, bitnexus.transactions_0, bitnexus.decisions_0, bitnexus.entries_0;
@@ -97,13 +95,14 @@ def assert_equal_pages(dsn, entries, page_sizes=(1000,)):
 
 
 def assert_equal_row(account, entry, row):
-    expected = {name: getattr(entry, name) for name in SAME_FIELDS}
+    fields = set(entry.__struct_fields__) - OMITTED_FIELDS
+    expected = {name: getattr(entry, name) for name in fields}
     for name in ("amount", "balance", "held", "date", "transfer"):
         expected[name] = str(getattr(entry, name))
         row[name] = str(row[name])  # also compares the number of decimals
     expected["account"] = account
-    expected["block_index"] = entry.index
-    expected["recorded_at"] = datetime.fromisoformat(entry.timestamp)
+    expected["block_index"] = expected.pop("index")
+    expected["recorded_at"] = datetime.fromisoformat(expected.pop("timestamp"))
     del row["next"]
     assert expected == row
 
