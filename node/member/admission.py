@@ -33,7 +33,13 @@ FIRST_US: Final = 100_000
 class Admission:
     """Decides whether a node accepts more transactions from its own clients."""
 
-    def __init__(self, *, wait_us: int, arriving: Callable[[], int] = lambda: 0) -> None:
+    def __init__(
+        self,
+        *,
+        wait_us: int,
+        arriving: Callable[[], int] = lambda: 0,
+        block_transactions: int = MAX_BLOCK_TRANSACTIONS,
+    ) -> None:
         """Reject transactions that would wait longer than `wait_us`.
 
         `arriving` estimates the transactions that the servers have received but not read yet.
@@ -42,6 +48,7 @@ class Admission:
         """
         self.arriving = arriving
         self._wait_us = wait_us
+        self._block_transactions = block_transactions
         self._seen_us = 0
         self._was_full = False
         self._busy_us = self._answered = 0.0
@@ -52,7 +59,7 @@ class Admission:
         `now_us` must not decrease.
         """
         passed_us, self._seen_us = now_us - self._seen_us, now_us
-        was_full, self._was_full = self._was_full, _fills_block(load)
+        was_full, self._was_full = self._was_full, self._fills_block(load)
         if was_full and (self._was_full or answered):  # otherwise the waiting clients gave up
             left = MEMORY_US / (MEMORY_US + passed_us)
             self._busy_us = left * self._busy_us + passed_us
@@ -63,7 +70,7 @@ class Admission:
 
         It is 0 if less than a full block is waiting or there are too few measurements.
         """
-        if self._busy_us < FIRST_US or not _fills_block(load):
+        if self._busy_us < FIRST_US or not self._fills_block(load):
             return 0
         return int(load.waiting * self._busy_us / max(1.0, self._answered))
 
@@ -71,6 +78,5 @@ class Admission:
         """Return True if one more transaction would wait too long."""
         return self.wait_us(load) > self._wait_us
 
-
-def _fills_block(load: Load) -> bool:
-    return load.waiting >= MAX_BLOCK_TRANSACTIONS or load.waiting_bytes >= MAX_BLOCK_BYTES
+    def _fills_block(self, load: Load) -> bool:
+        return load.waiting >= self._block_transactions or load.waiting_bytes >= MAX_BLOCK_BYTES
