@@ -50,3 +50,15 @@ def test_a_large_backlog_is_offered_once_per_delay(network, monkeypatch):
     leader._pending.unsettled_part = offers = Mock(wraps=leader._pending.unsettled_part)
     network.run_for(3 * RESEND_US // 2)
     assert offers.call_count == 2
+
+
+def test_a_member_without_a_leader_does_not_wake_to_resend(network):
+    network.elect()
+    follower = network.followers()[0]
+    network.isolate(follower.raft.member)
+    network.submit(follower, transaction(1))
+    network.run_for(2 * RESEND_US)
+    assert follower.raft.leader is None
+    for _ in range(300):
+        network.run_for(10_000)
+        assert follower.raft.wake_us() == follower.wake_us()
