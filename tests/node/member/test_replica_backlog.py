@@ -61,4 +61,5 @@ def test_a_member_without_a_leader_does_not_wake_to_resend(network):
     assert follower.raft.leader is None
     for _ in range(300):
         network.run_for(10_000)
-        assert follower.raft.wake_us() == follower.wake_us()
+        other_timers = follower.raft.wake_us(), follower.fetching.wake_us(network.now_us)
+        assert min(other_timers) == follower.wake_us()
