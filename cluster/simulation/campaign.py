@@ -1,4 +1,4 @@
-"""Runs many seeds in parallel, sums their statistics, and shrinks a failing run.
+"""Runs many walks and simulations in parallel, sums their statistics, and shrinks a failing run.
 
 Workers share no state, so the results do not depend on how the seeds are distributed.
 """
@@ -9,17 +9,20 @@ import os
 import time
 from collections import Counter
 from dataclasses import dataclass, field, replace
+from itertools import chain, islice
 from multiprocessing import get_context
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario
 from bitnexus.cluster.simulation.nemesis import missed_faults
+from bitnexus.cluster.simulation.walks.search import WalksResult, run_walks
 from bitnexus.cluster.simulation.world import Result, simulate
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from bitnexus.cluster.simulation.faults import SimulatedFault
+    from bitnexus.cluster.simulation.walks.search import FailedWalk
 
 MAX_RUNS: Final = 100
 """The maximum number of runs spent on shrinking one failure."""
@@ -50,6 +53,8 @@ KEY_STATES: Final = (
 @dataclass(slots=True)
 class Summary:
     runs: int = 0
+    """The number of full simulations. Only `walks` and `failed` include the walks."""
+    walks: int = 0
     simulated_s: float = 0.0
     cpu_s: float = 0.0
     events: int = 0
@@ -59,7 +64,7 @@ class Summary:
     coverage: Counter[str] = field(default_factory=Counter)
     runs_reaching: Counter[str] = field(default_factory=Counter)
     """The number of runs that reached each state in `coverage`."""
-    failed: list[Result] = field(default_factory=list)
+    failed: list[Result | FailedWalk] = field(default_factory=list)
     incomplete: dict[int, list[str]] = field(default_factory=dict)
     """The scheduled faults that were skipped or had no effect, by seed."""
 
@@ -67,6 +72,11 @@ class Summary:
     def speed(self) -> float:
         """Simulated seconds per CPU second."""
         return self.simulated_s / self.cpu_s if self.cpu_s else 0.0
+
+    def add_walks(self, result: WalksResult) -> None:
+        self.walks += result.walks
+        if result.failed is not None:
+            self.failed.append(result.failed)
 
     def add(self, result: Result, cpu_s: float) -> None:
         self.runs += 1
@@ -85,28 +95,42 @@ class Summary:
 
 
 def run_campaign(
-    scenarios: Iterable[Scenario], *, workers: int | None, on_run: Callable[[int, Result], None]
+    jobs: Iterable[Scenario | int],
+    *,
+    workers: int | None,
+    on_run: Callable[[int, Result | FailedWalk], None],
 ) -> Summary:
-    """Run every scenario, passing the count and each result to `on_run`, in order."""
+    """Run each scenario, and the walks of each seed, in the order of `jobs`, which may be endless.
+
+    `on_run` receives the number of finished simulations, with each simulation and each failed walk.
+    """
     summary = Summary()
-    for result, cpu_s in _results(list(scenarios), workers or os.cpu_count() or 1):
-        summary.add(result, cpu_s)
-        on_run(summary.runs, result)
+    for result, cpu_s in _results(iter(jobs), workers or os.cpu_count() or 1):
+        if isinstance(result, WalksResult):
+            summary.add_walks(result)
+            if result.failed is not None:
+                on_run(summary.runs, result.failed)
+        else:
+            summary.add(result, cpu_s)
+            on_run(summary.runs, result)
     return summary
 
 
-def _results(scenarios: list[Scenario], workers: int) -> Iterator[tuple[Result, float]]:
-    if workers == 1 or len(scenarios) == 1:
-        yield from map(_timed, scenarios)
+def _results(
+    jobs: Iterator[Scenario | int], workers: int
+) -> Iterator[tuple[Result | WalksResult, float]]:
+    first_jobs = list(islice(jobs, workers))
+    if len(first_jobs) <= 1:
+        yield from map(_timed, chain(first_jobs, jobs))
         return
-    with get_context("spawn").Pool(min(workers, len(scenarios))) as pool:
-        yield from pool.imap(_timed, scenarios)
+    with get_context("spawn").Pool(len(first_jobs)) as pool:
+        yield from pool.imap(_timed, chain(first_jobs, jobs))
 
 
-def _timed(scenario: Scenario) -> tuple[Result, float]:
-    """Run a scenario, and return its result and the CPU seconds that it took."""
+def _timed(job: Scenario | int) -> tuple[Result | WalksResult, float]:
+    """Run a job, and return its result and the CPU seconds that it took."""
     start_s = time.process_time()
-    result = simulate(scenario)
+    result = simulate(job) if isinstance(job, Scenario) else run_walks(job)
     return result, time.process_time() - start_s
 
 
@@ -121,7 +145,13 @@ def shrink(failed: Result) -> Result:
     search = _Search(failed)
     while search.narrow() and search.has_runs:
         pass
+    search.leave_out_unused()
     return search.best
+
+
+def injected_kinds(result: Result) -> list[SimulatedFault]:
+    """Return the kinds of random fault that a run has injected, and that its trace shows."""
+    return [kind for kind in result.scenario.fault_kinds() if kind in result.faults]
 
 
 class _Search:
@@ -139,13 +169,24 @@ class _Search:
         """Try each reduction once, and return whether any succeeded."""
         before = self.best
         self._shorten()
-        self._leave_out([kind for kind in self._kinds() if not self.best.faults.get(kind)])
+        self._leave_out(self._unused_kinds())
         self._leave_out_by_parts()
         while self._scenario.clients > 1 and self._fails(clients=self._scenario.clients - 1):
             pass
         if self._scenario.nodes - 2 >= MIN_NODES:
             self._fails(nodes=self._scenario.nodes - 2)
         return self.best is not before
+
+    def leave_out_unused(self) -> None:
+        """Omit each kind that the run never injects, even if the other steps used up the runs."""
+        self._runs = 0
+        self._leave_out(self._unused_kinds())
+        for kind in self._unused_kinds():
+            self._leave_out([kind])
+
+    def _unused_kinds(self) -> list[SimulatedFault]:
+        injected = injected_kinds(self.best)
+        return [kind for kind in self._kinds() if kind not in injected]
 
     @property
     def _scenario(self) -> Scenario:

@@ -14,6 +14,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from bitnexus.cluster.simulation.walks.chains import (
+    NAMES,
+    genesis_of_size,
+    member_id,
+    member_of,
+    sealer_of,
+    transaction,
+)
 from bitnexus.consensus.block import (
     InvalidBlockError,
     Rule,
@@ -34,14 +42,6 @@ from bitnexus.consensus.membership.changes import (
     recorded_change,
 )
 from bitnexus.consensus.membership.members import CLUSTER_USER_ID, MAX_MEMBERS, Member
-from tests.consensus.raft_chains import (
-    NAMES,
-    genesis_of_size,
-    member_id,
-    member_of,
-    sealer_of,
-    transaction,
-)
 
 VECTOR = json.loads(
     (Path(__file__).parent.parent / "vectors" / "membership.json").read_text(encoding="utf-8")

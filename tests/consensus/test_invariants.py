@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import member_id
 from bitnexus.consensus.invariants import Snapshot, check_cluster, check_state, check_step
 from bitnexus.consensus.ready import HardState, Role
-from tests.consensus.raft_chains import member_id
 from tests.consensus.raft_network import Network
 
 

@@ -7,11 +7,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from bitnexus.cluster.simulation.walks.chains import DurableChain, sealer_of, transaction
 from bitnexus.consensus import log as log_module
 from bitnexus.consensus.block import tip_after
 from bitnexus.consensus.log import Log, extend
 from bitnexus.consensus.ready import HardState, Save
-from tests.consensus.raft_chains import DurableChain, log_of_terms, sealer_of, transaction
+from tests.consensus.raft_chains import log_of_terms
 
 TERMS = (1, 1, 2, 4, 4, 4, 7)
 

@@ -2,12 +2,12 @@
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import transaction
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.consensus.leadership import CLIENTS_US
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.consensus.messages import AppendReply, decode_message
 from bitnexus.consensus.transaction import CLUSTER_USER_ID, TOKEN_KIND
-from tests.consensus.raft_chains import transaction
 from tests.consensus.raft_network import led_network
 
 

@@ -2,10 +2,11 @@
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import member_id, transaction
+from bitnexus.cluster.simulation.walks.cluster import WALL_US
+from bitnexus.cluster.simulation.walks.delivery import SECOND_US
 from bitnexus.consensus.clocks import TOLERANCE_US
-from tests.consensus.raft_chains import member_id, transaction
-from tests.consensus.raft_delivery import SECOND_US
-from tests.consensus.raft_network import WALL_US, Network
+from tests.consensus.raft_network import Network
 
 HOUR_US = 3_600 * SECOND_US
 YEAR_US = 365 * 24 * HOUR_US

@@ -6,16 +6,11 @@ A member that raises the alarm stops participating and keeps its data.
 import msgspec
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import member_id, sealer_of, transaction
+from bitnexus.cluster.simulation.walks.delivery import SECOND_US
 from bitnexus.consensus.messages import Heartbeat, PreVoteRequest, VoteReply, VoteRequest
 from bitnexus.consensus.ready import HardState, Role
-from tests.consensus.raft_chains import (
-    append_of,
-    log_of_terms,
-    member_id,
-    sealer_of,
-    transaction,
-)
-from tests.consensus.raft_delivery import SECOND_US
+from tests.consensus.raft_chains import append_of, log_of_terms
 from tests.consensus.raft_network import Network
 
 

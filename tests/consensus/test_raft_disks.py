@@ -6,12 +6,12 @@ like a slow network, and elections must allow time for it.
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import transaction
+from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.consensus.messages import PreVoteRequest, TimeoutNow, VoteReply, VoteRequest
 from bitnexus.consensus.ready import Role
-from tests.consensus.raft_chains import transaction
-from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US, SlowDisks
-from tests.consensus.raft_network import Network, led_network
+from tests.consensus.raft_network import Network, SlowDisks, led_network
 
 # One slow disk
 
@@ -19,7 +19,7 @@ from tests.consensus.raft_network import Network, led_network
 def test_leader_whose_save_stalls_hands_over():
     """A follower that has saved more takes over within an election timeout and two heartbeats."""
     disks = SlowDisks(2 * MILLISECOND_US, "a")
-    network = led_network(weather=disks)
+    network = led_network(delays=disks)
     disks.slow_us = 10 * SECOND_US
     index = network.propose("a", transaction(1)).index
     began_us = network.now_us
@@ -58,7 +58,7 @@ def test_stalled_leader_asks_the_one_that_has_most():
 def test_leader_continues_if_no_follower_has_saved_more():
     """If the others are equally slow, an election would only cost time."""
     disks = SlowDisks(2 * MILLISECOND_US)
-    network = led_network(weather=disks)
+    network = led_network(delays=disks)
     disks.slow_us = 10 * SECOND_US
     network.propose("a", transaction(1))
     network.run(5 * SECOND_US)
@@ -115,7 +115,7 @@ def test_member_whose_save_stalls_does_not_campaign():
 
 def test_slow_vote_is_not_a_lost_election():
     """A candidate waits for its own vote to be durable, because a new term needs another save."""
-    network = Network(3, weather=SlowDisks(5 * SECOND_US, "a"))
+    network = Network(3, delays=SlowDisks(5 * SECOND_US, "a"))
     network.now_us = network["a"].wake_us()
     network.tick("a")
     network.deliver("a", kind=PreVoteRequest)
@@ -169,7 +169,7 @@ def test_slow_disks_everywhere(save_ms, size):
     twenty elections for its first leader, and made 20 commits.
     """
     for seed in range(3):
-        network = Network(size, seed=seed, weather=SlowDisks(save_ms * MILLISECOND_US, "abcde"))
+        network = Network(size, seed=seed, delays=SlowDisks(save_ms * MILLISECOND_US, "abcde"))
         number = 0
         while network.run(30 * SECOND_US - network.now_us, lambda n=network: is_idle(n)):
             network.propose(network.leader, transaction(number))

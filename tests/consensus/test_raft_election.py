@@ -6,6 +6,8 @@ its quorum, and 4.2.3 on disruptive members.
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import member_id, transaction
+from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US
 from bitnexus.consensus.elections import FAR_TERM, MAX_TERMS_AHEAD
 from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.messages import (
@@ -17,8 +19,6 @@ from bitnexus.consensus.messages import (
     VoteRequest,
 )
 from bitnexus.consensus.ready import HardState, Role
-from tests.consensus.raft_chains import member_id, transaction
-from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
 from tests.consensus.raft_network import Network, cut_off, led_network
 
 LAST_TERM = (1 << 63) - 1

@@ -8,19 +8,13 @@ so the sender does not matter.
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import DurableChain, member_id, sealer_of, transaction
+from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US, Delays
 from bitnexus.consensus.block import SIGNATURE_BYTES, assemble_block, decode_block, tip_after
 from bitnexus.consensus.leadership import NO_REPLY
 from bitnexus.consensus.messages import Append, AppendRejection, Heartbeat, PreVoteReply
 from bitnexus.consensus.ready import HardState, Role
-from tests.consensus.raft_chains import (
-    DurableChain,
-    append_of,
-    log_of_terms,
-    member_id,
-    sealer_of,
-    transaction,
-)
-from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US, Delays
+from tests.consensus.raft_chains import append_of, log_of_terms
 from tests.consensus.raft_network import Network, progress_of
 
 LONG = (1,) * 10 + (3,) * 30
@@ -64,7 +58,7 @@ class FarNetwork(Network):
         chain.guarded = True
         self.elect("a", among="ab")
 
-    def look_around(self, name):
+    def poll_peers(self, name):
         """Always fetches from `b`."""
         self.fetch(name, "b")
         return True
@@ -121,7 +115,7 @@ def test_needed_follower_catches_up_at_any_round_trip(case):
     for round_trip_ms in range(2, 201, 6):
         network = FarNetwork(TAILS[case])
         network.cut = {("a", "b"), ("b", "a")}
-        network.weather = Delays(delay_us=round_trip_ms * MILLISECOND_US // 2)
+        network.delays = Delays(delay_us=round_trip_ms * MILLISECOND_US // 2)
         index = network.propose("a", transaction(1)).index
         network.run(2 * SECOND_US, lambda: network.commit_index == index)  # noqa: B023 - runs now
         assert index == network.commit_index, f"at {round_trip_ms} ms"
@@ -130,7 +124,7 @@ def test_needed_follower_catches_up_at_any_round_trip(case):
 def test_follower_with_a_conflicting_tail_is_sent_no_blocks_until_it_has_fetched(monkeypatch):
     """It would reject them once per round trip, and they would delay its fetch on a slow link."""
     network = FarNetwork(TAILS["longer, and another one"])
-    monkeypatch.setattr(network, "look_around", lambda _name: False)
+    monkeypatch.setattr(network, "poll_peers", lambda _name: False)
     network.run(SECOND_US, lambda: progress_of(network, "c").fetching)
     network.run(SECOND_US, lambda: not progress_of(network, "c").fetching)
     network.run(SECOND_US, lambda: progress_of(network, "c").fetching)

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.delivery import SECOND_US
 from bitnexus.consensus.block import InvalidBlockError
 from bitnexus.consensus.ready import Role
-from tests.consensus.raft_delivery import SECOND_US
 from tests.consensus.raft_network import Network
 
 

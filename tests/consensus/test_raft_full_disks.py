@@ -4,6 +4,8 @@ Every disk keeps a reserve for small, urgent saves: terms, votes, truncations, a
 user transactions. A save that is refused for lack of space has no effect.
 """
 
+from bitnexus.cluster.simulation.walks.chains import transaction
+from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.consensus.messages import (
     Append,
@@ -16,8 +18,6 @@ from bitnexus.consensus.messages import (
 )
 from bitnexus.consensus.ready import HardState, Role
 from bitnexus.consensus.send_after_save import REFUSED_PAUSE_US
-from tests.consensus.raft_chains import transaction
-from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
 from tests.consensus.raft_network import Network, beat, led_network, set_full
 
 

@@ -5,9 +5,10 @@ from random import Random
 
 import pytest
 
-from tests.consensus.raft_chains import transaction
+from bitnexus.cluster.simulation.walks.chains import transaction
+from bitnexus.cluster.simulation.walks.recovery import Recovery
+from bitnexus.cluster.simulation.walks.timed import TimedWalk
 from tests.consensus.raft_network import Network
-from tests.consensus.raft_random import RandomRun
 
 
 class ClockedNetwork(Network):
@@ -50,12 +51,12 @@ def tick_idly(network, raft, now_us):
 
 def run_scenario(seed, kind):
     """Runs a random scenario in which each member's output is collected immediately."""
-    life = RandomRun(seed)
-    life.storm.busy = 0.0
-    life.network.__class__ = kind
-    life.live()
-    life.repair()
-    return life.network
+    walk = TimedWalk(seed)
+    walk.delays.busy = 0.0
+    walk.cluster.__class__ = kind
+    walk.run(range(walk.STEPS))
+    Recovery(walk).check()
+    return walk.cluster
 
 
 @pytest.mark.parametrize(

@@ -7,23 +7,23 @@ from dataclasses import replace
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import member_id, transaction
+from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US
 from bitnexus.consensus.elections import LEARNER_TIMEOUT_FACTOR
 from bitnexus.consensus.learners import Round
 from bitnexus.consensus.membership.changes import ChangeError, ChangeKind, ChangeRefusal
 from bitnexus.consensus.messages import PreVoteRequest, VoteReply, VoteRequest
 from bitnexus.consensus.ready import Role
-from tests.consensus.raft_chains import member_id, transaction
-from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US, SlowDisks
-from tests.consensus.raft_network import Network, voters
+from tests.consensus.raft_network import Network, SlowDisks, voters
 
 ADD, PROMOTE, REMOVE = ChangeKind.ADD, ChangeKind.PROMOTE, ChangeKind.REMOVE
 LONG_SAVE_US = 350 * MILLISECOND_US
 """Longer than a catch-up round may take."""
 
 
-def learning_network(weather=None):
+def learning_network(delays=None):
     """Returns a cluster of three led by `a`, with the caught-up but unpromoted learner `d`."""
-    network = Network(3, weather=weather)
+    network = Network(3, delays=delays)
     network.elect("a")
     network.run(60 * MILLISECOND_US)
     network.join("d")
@@ -196,7 +196,7 @@ def test_dead_learner_is_not_promoted():
 
 def test_learner_is_not_promoted_while_it_falls_behind():
     """A round that takes an election timeout counts only if it leaves nothing to send."""
-    network = Network(3, weather=SlowDisks(LONG_SAVE_US, "d"))
+    network = Network(3, delays=SlowDisks(LONG_SAVE_US, "d"))
     network.elect("a")
     network.join("d")
     network.change("a", ADD, "d")

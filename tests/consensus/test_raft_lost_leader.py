@@ -6,8 +6,7 @@ import pytest
 
 from bitnexus.consensus.messages import Append, PreVoteReply, PreVoteRequest, VoteReply, VoteRequest
 from bitnexus.consensus.ready import Role
-from tests.consensus.raft_delivery import SlowDisks
-from tests.consensus.raft_network import Network
+from tests.consensus.raft_network import Network, SlowDisks
 
 SECOND_US = 1_000_000
 
@@ -57,7 +56,7 @@ def test_a_lost_leader_that_is_back_has_a_vote_again():
     The third member has a block that the others lack. It refuses at once, and each vote request
     keeps it from campaigning itself.
     """
-    network = Network(weather=SlowDisks(50_000, "a"))
+    network = Network(delays=SlowDisks(50_000, "a"))
     network.elect("a")
     network.propose("a")
     network.deliver("a", "c", Append)

@@ -8,12 +8,12 @@ Learners and removals are tested in separate files.
 import msgspec
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import member_id, member_of
+from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US
 from bitnexus.consensus.leadership import Leadership
 from bitnexus.consensus.membership.changes import Change, ChangeError, ChangeKind, ChangeRefusal
 from bitnexus.consensus.messages import Append, VoteReply, VoteRequest
 from bitnexus.consensus.ready import Role
-from tests.consensus.raft_chains import member_id, member_of
-from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
 from tests.consensus.raft_network import Network, cut_off, led_network, voters
 
 ADD, PROMOTE, REMOVE = ChangeKind.ADD, ChangeKind.PROMOTE, ChangeKind.REMOVE
@@ -260,9 +260,10 @@ def test_member_that_missed_the_addition_of_its_leader():
     assert network.run(SECOND_US, lambda: network.leader == "d")
     network.start("c")
     network.run(5 * SECOND_US)
-    assert (None, True) == (network["c"].leader, network["c"].dropped["stranger"] > 5)
+    assert network["c"].leader is None
+    assert sum("d ✗ c" in line and "unknown peer" in line for line in network.trace) > 5
     assert (2, 2) == (network["d"].term, network["a"].term)
-    assert network.look_around("c")
+    assert network.poll_peers("c")
     network.run(SECOND_US)
     assert member_id("d") == network["c"].leader
     assert network["d"].log.commit_index == network["c"].log.commit_index

@@ -8,6 +8,7 @@ from collections import Counter
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import NAMES, member_id
 from bitnexus.consensus.messages import (
     AppendRejection,
     AppendReply,
@@ -21,7 +22,7 @@ from bitnexus.consensus.messages import (
     VoteRequest,
 )
 from bitnexus.consensus.ready import HardState, Role
-from tests.consensus.raft_chains import NAMES, append_of, member_id
+from tests.consensus.raft_chains import append_of
 from tests.consensus.raft_network import Network
 
 

@@ -6,6 +6,7 @@ etcd's tests. Logs are rows of terms, as in the paper. Block 0 is genesis and pr
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import NAMES, transaction
 from bitnexus.consensus.messages import (
     Append,
     AppendRejection,
@@ -17,7 +18,7 @@ from bitnexus.consensus.messages import (
     VoteRequest,
 )
 from bitnexus.consensus.ready import HardState, Role
-from tests.consensus.raft_chains import NAMES, append_of, log_of_terms, transaction
+from tests.consensus.raft_chains import append_of, log_of_terms
 from tests.consensus.raft_network import Network, terms_of
 
 

@@ -6,6 +6,8 @@ A confirmed read index includes every block that was committed before the read w
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import transaction
+from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US
 from bitnexus.consensus.messages import (
     AppendReply,
     Heartbeat,
@@ -15,8 +17,6 @@ from bitnexus.consensus.messages import (
     VoteReply,
 )
 from bitnexus.consensus.ready import Role
-from tests.consensus.raft_chains import transaction
-from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
 from tests.consensus.raft_network import Network, led_network
 
 

@@ -6,6 +6,8 @@ Section numbers refer to Ongaro's dissertation (2014): 4.2.2 on a leader that re
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import name_of, transaction
+from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US
 from bitnexus.consensus.membership.changes import ChangeError, ChangeKind, ChangeRefusal
 from bitnexus.consensus.messages import (
     Append,
@@ -17,8 +19,6 @@ from bitnexus.consensus.messages import (
     VoteRequest,
 )
 from bitnexus.consensus.ready import Role
-from tests.consensus.raft_chains import name_of, transaction
-from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
 from tests.consensus.raft_network import cut_off, led_network, voters
 
 ADD, REMOVE = ChangeKind.ADD, ChangeKind.REMOVE
@@ -120,7 +120,7 @@ def test_removed_member_does_not_disturb():
 def test_removed_member_learns_of_it_by_fetching():
     """The member then stops campaigning."""
     network = network_without("c")
-    assert network.look_around("c")
+    assert network.poll_peers("c")
     assert 2 == network["c"].removed_at
     network.run(SECOND_US)
     network.bag.clear()

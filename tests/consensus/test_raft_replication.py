@@ -3,6 +3,8 @@
 import msgspec
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import genesis_of_size, member_id, transaction
+from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US
 from bitnexus.consensus.block import block_from_parts
 from bitnexus.consensus.leadership import MAX_APPEND_BYTES
 from bitnexus.consensus.messages import (
@@ -20,20 +22,13 @@ from bitnexus.consensus.progress import (
 )
 from bitnexus.consensus.raft import MAX_APPLY_BYTES
 from bitnexus.consensus.ready import HardState, Role
-from tests.consensus.raft_chains import (
-    append_of,
-    genesis_of_size,
-    log_of_terms,
-    member_id,
-    transaction,
-)
-from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US, SlowDisks
-from tests.consensus.raft_network import Network, progress_of
+from tests.consensus.raft_chains import append_of, log_of_terms
+from tests.consensus.raft_network import Network, SlowDisks, progress_of
 
 
-def led_network(size=3, *, weather=None, without=""):
+def led_network(size=3, *, delays=None, without=""):
     """Returns a cluster in which `a` leads term 1 and the members in `without` are down."""
-    network = Network(size, weather=weather)
+    network = Network(size, delays=delays)
     network.elect("a")
     for name in without:
         network.crash(name)
@@ -153,7 +148,7 @@ def test_loss_is_noticed_behind_a_longer_log():
 @pytest.mark.parametrize("pause_ms", [3, 11, 15, 20, 30])
 def test_slow_follower_is_not_sent_anything_twice(pause_ms):
     """Its saves outlast the leader's timeout, but it has received every block."""
-    network = Network(3, weather=SlowDisks(180 * MILLISECOND_US, "b"))
+    network = Network(3, delays=SlowDisks(180 * MILLISECOND_US, "b"))
     network.elect("a")
     network.run(300 * MILLISECOND_US)
     network.trace.clear()

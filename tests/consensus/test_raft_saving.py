@@ -6,6 +6,8 @@ for every message in every test, and these tests show it step by step.
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import member_id, transaction
+from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US
 from bitnexus.consensus.messages import (
     AppendReply,
     Heartbeat,
@@ -16,8 +18,7 @@ from bitnexus.consensus.messages import (
     VoteRequest,
 )
 from bitnexus.consensus.ready import HardState, Role
-from tests.consensus.raft_chains import append_of, log_of_terms, member_id, transaction
-from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
+from tests.consensus.raft_chains import append_of, log_of_terms
 from tests.consensus.raft_network import Network, led_network
 
 # No message is sent before its save

@@ -2,6 +2,8 @@
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import member_id, transaction
+from bitnexus.cluster.simulation.walks.delivery import SECOND_US
 from bitnexus.consensus.messages import (
     Heartbeat,
     HeartbeatReply,
@@ -10,8 +12,6 @@ from bitnexus.consensus.messages import (
     TimeoutNow,
 )
 from bitnexus.consensus.ready import Role
-from tests.consensus.raft_chains import member_id, transaction
-from tests.consensus.raft_delivery import SECOND_US
 from tests.consensus.raft_network import beat, cut_off, led_network, set_full
 
 

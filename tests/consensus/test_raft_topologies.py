@@ -9,9 +9,9 @@ from itertools import combinations
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import transaction
+from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US
 from bitnexus.consensus.ready import Role
-from tests.consensus.raft_chains import transaction
-from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
 from tests.consensus.raft_network import Network
 
 RUNS = [

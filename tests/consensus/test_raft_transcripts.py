@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import transaction
+from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US
 from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.membership.changes import ChangeKind
-from tests.consensus.raft_chains import transaction
-from tests.consensus.raft_delivery import MILLISECOND_US, SlowDisks
-from tests.consensus.raft_network import Network
+from tests.consensus.raft_network import Network, SlowDisks
 
 FOLDER = Path(__file__).parent / "transcripts"
 
@@ -31,12 +31,12 @@ def settled(network):
 def split(network, one, other):
     """Cuts the network into two sides."""
     network.cut = {(s, t) for s in one for t in other} | {(s, t) for s in other for t in one}
-    network.say(f"the network is cut between {one} and {other}")
+    network.note(f"the network is cut between {one} and {other}")
 
 
 def reconnect(network):
     network.cut.clear()
-    network.say("the network is whole again")
+    network.note("the network is whole again")
 
 
 def election():
@@ -48,7 +48,7 @@ def election():
 
 def slow_follower():
     """Blocks are committed with the quick follower; the slow one is sent each of them once."""
-    network = Network(3, weather=SlowDisks(30 * MILLISECOND_US, "c"), seed=1)
+    network = Network(3, delays=SlowDisks(30 * MILLISECOND_US, "c"), seed=1)
     network.elect("a")
     network.trace.clear()
     for number in range(4):

@@ -6,11 +6,11 @@ stickiness (§4.2.3).
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import member_id, transaction
+from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US, Delays
 from bitnexus.consensus.membership.changes import ChangeError, ChangeKind, ChangeRefusal
 from bitnexus.consensus.messages import Append, TimeoutNow, VoteReply, VoteRequest
 from bitnexus.consensus.ready import Role
-from tests.consensus.raft_chains import member_id, transaction
-from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US, Delays
 from tests.consensus.raft_network import led_network
 
 
@@ -226,7 +226,7 @@ class DistantMember(Delays):
 
 def test_successor_is_near():
     """Among members with equal logs, the fastest to respond is chosen."""
-    network = led_network(weather=DistantMember())
+    network = led_network(delays=DistantMember())
     network.propose("a", transaction(1))
     network.run(100 * MILLISECOND_US)
     followers = network.hosts["a"].running.leadership

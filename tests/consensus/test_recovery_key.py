@@ -2,6 +2,8 @@
 
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import member_id, member_of, sealer_of, transaction
+from bitnexus.cluster.simulation.walks.delivery import SECOND_US
 from bitnexus.consensus.block import InvalidBlockError, Rule, encode_transaction, verify_block
 from bitnexus.consensus.membership.changes import (
     Change,
@@ -12,15 +14,7 @@ from bitnexus.consensus.membership.changes import (
 )
 from bitnexus.storage.chain.sealers import check_sealed, roster_of_signed
 from bitnexus.storage.errors import DamagedBlockError
-from tests.consensus.raft_chains import (
-    RosterChain,
-    member_id,
-    member_ids,
-    member_of,
-    sealer_of,
-    transaction,
-)
-from tests.consensus.raft_delivery import SECOND_US
+from tests.consensus.raft_chains import RosterChain, member_ids
 from tests.consensus.raft_network import led_network
 
 WITH_KEY = ChangeKind.RECOVER_WITH_KEY

@@ -7,6 +7,12 @@ committed" (Ongaro's dissertation, §4.1).
 import msgspec
 import pytest
 
+from bitnexus.cluster.simulation.walks.chains import (
+    genesis_of_size,
+    member_id,
+    member_of,
+    transaction,
+)
 from bitnexus.consensus.block import InvalidBlockError, Rule, encode_transaction
 from bitnexus.consensus.membership.changes import (
     Change,
@@ -19,14 +25,7 @@ from bitnexus.consensus.membership.changes import (
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.keys.identity import curve_public_z85
-from tests.consensus.raft_chains import (
-    RosterChain,
-    genesis_of_size,
-    member_id,
-    member_ids,
-    member_of,
-    transaction,
-)
+from tests.consensus.raft_chains import RosterChain, member_ids
 
 ADD, PROMOTE, REMOVE = ChangeKind.ADD, ChangeKind.PROMOTE, ChangeKind.REMOVE
 

@@ -1,13 +1,14 @@
 """`bitnexus simulate`: run seeds, print a summary and report failures.
 
-Results go to stdout, progress to stderr. The first failing run is minimized at once, and its trace
-is written to a text file.
+Results go to stdout, progress to stderr. The first failing walk and the first failing simulation
+are minimized at once, and their traces are written to text files.
 """
 
 from __future__ import annotations
 
+import secrets
 import shlex
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
@@ -26,26 +27,40 @@ from bitnexus.cluster.output import (
     progress_bar,
     write_json,
 )
-from bitnexus.cluster.simulation.campaign import DECIMALS, KEY_STATES, Summary, run_campaign, shrink
+from bitnexus.cluster.simulation.campaign import (
+    DECIMALS,
+    KEY_STATES,
+    Summary,
+    injected_kinds,
+    run_campaign,
+    shrink,
+)
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario, SimulatedFault
 from bitnexus.cluster.simulation.plans import from_file, from_seed
+from bitnexus.cluster.simulation.walks.search import FailedWalk, shrink_walk
 from bitnexus.cluster.simulation.world import Result, simulate
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Iterator
 
 SECONDS_PER_MINUTE = 60
 NO_FAULTS = "none"
+DEFAULT_SEEDS = 100
+_FIRST_SEEDS = 1_000_000_000
+_SHOWN_LINES = 20
+"""The number of lines from the end of a walk's trace that the report shows."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SimulateOptions:
     seeds: Annotated[
-        str,
+        str | None,
         typer.Option(
-            metavar="FIRST:END", help="A range of seeds (END is exclusive), or a single seed."
+            metavar="FIRST:END",
+            help="A range of seeds (END is exclusive), or a single seed. "
+            f"(default: {DEFAULT_SEEDS} seeds from a random start)",
         ),
-    ] = "0:100"
+    ] = None
     replay: Annotated[
         int | None,
         typer.Option(metavar="SEED", help="Run one seed again and write its trace to a file."),
@@ -117,12 +132,19 @@ class SimulateOptions:
     ] = Path()
     as_json: JsonOption = False
 
+    @property
+    def has_walks(self) -> bool:
+        """True if no option sets up the simulation. The walks could not honour such an option."""
+        settings = (self.scenario, self.nodes, self.minutes, self.profile, self.clients)
+        return not any((*settings, self.workload, self.without, self.only))
+
 
 @with_options()
 def simulate_command(*, options: SimulateOptions) -> None:
     """Simulate clusters in virtual time with seeded faults, checking invariants after each event.
 
-    Each seed chooses the settings that no option specifies, and most seeds choose a small run.
+    Each seed chooses the settings that no option specifies, and most seeds choose a small run. If
+    no option specifies a setting or a fault, each seed first runs random walks of the Raft core.
     The same seed produces the same run. If a run violates an invariant, the command minimizes the
     first failing run at once, writes its trace and prints a replay command. It then runs the other
     seeds, and exits with code 1. KIND is a fault name as shown in the summary. A scenario sets the
@@ -135,52 +157,87 @@ def simulate_command(*, options: SimulateOptions) -> None:
 
 def run_simulate(options: SimulateOptions) -> ExitCode:
     """Run the simulations. Return FAILED after a violation, or INPUT if a run is incomplete."""
-    seeds = [options.replay] if options.replay is not None else parse_seeds(options.seeds)
-    scenarios = [_run_of(options, seed) for seed in seeds]
-    first = _FirstFailure(options)
-    with progress_bar("simulating", total=len(seeds)) as move:
+    seeds = _seeds(options)
+    first_run = _run_of(options, seeds.start)
+    if options.seeds is None and options.replay is None:
+        print_note(f"drew new seeds. Repeat them with --seeds {_format_seeds(seeds)}")
+    reports = _Reports(options)
+    count = seeds.stop - seeds.start
+    with progress_bar("simulating", total=count) as move:
         summary = run_campaign(
-            scenarios, workers=options.workers, on_run=partial(_report_run, move, first)
+            _jobs(options, seeds),
+            workers=1 if count == 1 else options.workers,
+            on_run=partial(_report_run, move, reports),
         )
-    shrunk, trace = first.shrunk, first.trace
     if options.replay is not None:
-        trace = _write_trace(options.trace_dir, simulate(scenarios[0], readable=True))
+        reports.add(_write_trace(options.trace_dir, simulate(first_run, readable=True)))
     if options.as_json:
-        write_json(_document(summary, shrunk, trace))
+        write_json(_document(seeds, summary, reports))
     else:
-        _print_summary(summary)
+        _print_summary(seeds, summary)
         _print_incomplete(summary)
-        _print_failures(summary.failed, shrunk, trace)
+        _print_failures(summary.failed, reports)
     if summary.failed:
         return ExitCode.FAILED
     return ExitCode.INPUT if summary.incomplete else ExitCode.OK
 
 
+def _seeds(options: SimulateOptions) -> range:
+    if options.replay is not None:
+        return range(options.replay, options.replay + 1)
+    if options.seeds is not None:
+        return parse_seeds(options.seeds)
+    first = secrets.randbelow(_FIRST_SEEDS)
+    return range(first, first + DEFAULT_SEEDS)
+
+
+def _jobs(options: SimulateOptions, seeds: range) -> Iterator[Scenario | int]:
+    """Alternate walks and simulations, so that a campaign that is stopped early has run both."""
+    for seed in seeds:
+        if options.has_walks:
+            yield seed
+        yield _run_of(options, seed)
+
+
 @dataclass(slots=True)
-class _FirstFailure:
-    """The minimized first failure of a campaign, and its trace file."""
+class _Reports:
+    """The first failing walk and the first failing simulation, minimized, and the trace files."""
 
     options: SimulateOptions
     shrunk: Result | None = None
-    trace: Path | None = None
+    shrunk_walk: FailedWalk | None = None
+    traces: list[Path] = field(default_factory=list)
+    lines: list[str] = field(default_factory=list)
 
-    def minimize(self, failed: Result) -> None:
-        """Minimize and report a failure, unless it is a replay or not the first failure."""
-        if self.shrunk is None and self.options.replay is None:
+    def minimize(self, failed: Result | FailedWalk) -> None:
+        """Minimize and report the first failure of its kind. A replayed simulation stays whole."""
+        directory = self.options.trace_dir
+        known = len(self.lines)
+        if isinstance(failed, FailedWalk):
+            if self.shrunk_walk is None:
+                self.shrunk_walk = shrink_walk(failed)
+                trace = _write_walk_trace(directory, self.shrunk_walk)
+                self.add(trace, *_describe_shrunk_walk(self.shrunk_walk))
+        elif self.shrunk is None and self.options.replay is None:
             self.shrunk = simulate(shrink(failed).scenario, readable=True)
-            self.trace = _write_trace(self.options.trace_dir, self.shrunk)
-            for line in (*_describe_shrunk(self.shrunk), f"trace: {self.trace}"):
-                print_note(line)
+            self.add(_write_trace(directory, self.shrunk), *_describe_shrunk(self.shrunk))
+        for line in self.lines[known:]:
+            print_note(line)
+
+    def add(self, trace: Path, *description: str) -> None:
+        self.traces.append(trace)
+        self.lines += [*description, f"trace: {trace}"]
 
 
 def _report_run(
-    move: Callable[[int], None], first: _FirstFailure, done: int, result: Result
+    move: Callable[[int], None], reports: _Reports, done: int, result: Result | FailedWalk
 ) -> None:
     """Advance the progress bar. Report a violation at once, because a campaign can be long."""
     move(done)
     if result.violation is not None:
-        print_note(f"found a violation. Replay it with: {_command(result.scenario)}")
-        first.minimize(result)
+        print_note(f"found a violation. Replay it with: {_command(result)}")
+        print_note(_headline(result))
+        reports.minimize(result)
 
 
 def _run_of(options: SimulateOptions, seed: int) -> Scenario:
@@ -213,13 +270,13 @@ def _all_but(only: str | None) -> list[SimulatedFault]:
     return [kind for kind in SimulatedFault if kind not in names]
 
 
-def parse_seeds(text: str) -> list[int]:
+def parse_seeds(text: str) -> range:
     """Parse `0:1000` as the seeds 0 to 999, and `7` as a single seed. Raises CommandError."""
     first, colon, end = text.partition(":")
     try:
-        seeds = list(range(int(first), int(end))) if colon else [int(first)]
+        seeds = range(int(first), int(end) if colon else int(first) + 1)
     except ValueError:
-        seeds = []
+        seeds = range(0)
     if not seeds:
         raise CommandError(
             f"--seeds must be FIRST:END or a single number, not {text!r}", ExitCode.USAGE
@@ -232,25 +289,39 @@ def _write_trace(directory: Path, result: Result) -> Path:
     scenario = result.scenario
     what = Path(scenario.source).stem or scenario.profile
     name = f"simulation-{what}-{scenario.nodes}-{scenario.seed}.trace"
-    path = directory / name
     size = f"{counted(scenario.nodes, 'node')}, {counted(scenario.clients, 'client')}"
     size += f", {scenario.seconds} s"
     what = f"{scenario.source}, and {scenario.profile}" if scenario.source else scenario.profile
     head = [
-        f"seed {scenario.seed}, {size} of {what}, random faults: {_faults(scenario)}",
+        f"seed {scenario.seed}, {size} of {what}, random faults: {_join(injected_kinds(result))}",
         f"trace hash {result.trace_hash}; {result.violation or 'no violation'}",
         "columns: ms, then for each node its role, term and last/saved/commit/applied index",
     ]
+    return _write_lines(directory / name, [*head, *result.trace])
+
+
+def _write_walk_trace(directory: Path, walk: FailedWalk) -> Path:
+    head = [
+        f"seed {walk.seed}, minimized walk {walk.number}, random faults: {_join(walk.faults)}",
+        f"trace hash {walk.trace_hash}; {walk.violation}",
+        "columns: ms, then the event. Blocks are shown as index/term, and ✗ marks a lost message",
+    ]
+    return _write_lines(directory / f"simulation-walk-{walk.seed}.trace", [*head, *walk.trace])
+
+
+def _write_lines(path: Path, lines: list[str]) -> Path:
     try:
-        path.write_text("\n".join([*head, *result.trace, ""]), encoding="utf-8")
+        path.write_text("\n".join([*lines, ""]), encoding="utf-8")
     except OSError as error:
         raise CommandError(f"cannot write {path}: {error.strerror}", ExitCode.FAILED) from error
     return path
 
 
-def _print_summary(summary: Summary) -> None:
+def _print_summary(seeds: range, summary: Summary) -> None:
     print_fields(
         [
+            ("seeds", _format_seeds(seeds)),
+            ("walks", str(summary.walks)),
             ("runs", str(summary.runs)),
             ("simulated", f"{summary.simulated_s:,.0f} s"),
             ("speed", f"{summary.speed:,.0f} simulated seconds per CPU second"),
@@ -286,30 +357,49 @@ def _print_incomplete(summary: Summary) -> None:
             print_line(f"seed {seed}: {fault}")
 
 
-def _print_failures(failed: Iterable[Result], shrunk: Result | None, trace: Path | None) -> None:
+def _print_failures(failed: Iterable[Result | FailedWalk], reports: _Reports) -> None:
     for result in failed:
-        print_line(f"seed {result.scenario.seed}: {result.violation}")
-        print_line(f"  replay: {_command(result.scenario)}")
-    if shrunk is not None:
-        for line in _describe_shrunk(shrunk):
-            print_line(line)
-    if trace is not None:
-        print_line(f"trace: {trace}")
+        print_line(_headline(result))
+        print_line(f"  replay: {_command(result)}")
+    for line in reports.lines:
+        print_line(line)
+
+
+def _headline(failed: Result | FailedWalk) -> str:
+    if isinstance(failed, FailedWalk):
+        return f"seed {failed.seed}, walk {failed.number}: {failed.violation}"
+    return f"seed {failed.scenario.seed}: {failed.violation}"
 
 
 def _describe_shrunk(shrunk: Result) -> list[str]:
     return [
-        f"minimized, seed {shrunk.scenario.seed}: {shrunk.violation}",
-        f"  random faults that remain: {_faults(shrunk.scenario)}",
-        f"  replay: {_command(shrunk.scenario)}",
+        f"minimized, {_headline(shrunk)}",
+        f"  random faults that remain: {_join(injected_kinds(shrunk))}",
+        f"  replay: {_command(shrunk)}",
     ]
 
 
-def _faults(scenario: Scenario, separator: str = ", ") -> str:
-    return separator.join(scenario.fault_kinds()) or NO_FAULTS
+def _describe_shrunk_walk(shrunk: FailedWalk) -> list[str]:
+    return [
+        f"minimized, {_headline(shrunk)}",
+        f"  random faults that remain: {_join(shrunk.faults)}",
+        f"  replay: {_command(shrunk)}",
+        *shrunk.trace[-_SHOWN_LINES:],
+    ]
 
 
-def _command(scenario: Scenario) -> str:
+def _join(kinds: Iterable[SimulatedFault], separator: str = ", ") -> str:
+    return separator.join(kinds) or NO_FAULTS
+
+
+def _format_seeds(seeds: range) -> str:
+    return f"{seeds.start}:{seeds.stop}"
+
+
+def _command(failed: Result | FailedWalk) -> str:
+    if isinstance(failed, FailedWalk):
+        return f"bitnexus simulate --replay {failed.seed}"
+    scenario = failed.scenario
     words = ["bitnexus", "simulate", "--replay", str(scenario.seed)]
     if scenario.source:
         words += ["--scenario", scenario.source]
@@ -317,14 +407,19 @@ def _command(scenario: Scenario) -> str:
     words += ["--clients", str(scenario.clients), "--workload", scenario.workload]
     words += ["--minutes", repr(scenario.seconds / SECONDS_PER_MINUTE)]
     if len(scenario.without) > 1:
-        words += ["--only", _faults(scenario, ",")]
+        words += ["--only", _join(scenario.fault_kinds(), ",")]
     elif scenario.without:
         words += ["--without", *scenario.without]
     return shlex.join(words)
 
 
-def _document(summary: Summary, shrunk: Result | None, trace: Path | None) -> dict[str, object]:
+def _document(seeds: range, summary: Summary, reports: _Reports) -> dict[str, object]:
+    shrunk = None
+    if reports.shrunk is not None:
+        shrunk = _violation(reports.shrunk) | {"faults": injected_kinds(reports.shrunk)}
     return {
+        "seeds": _format_seeds(seeds),
+        "walks": summary.walks,
         "runs": summary.runs,
         "simulated_s": round(summary.simulated_s, 3),
         "simulated_s_per_core_s": round(summary.speed, 1),
@@ -337,17 +432,21 @@ def _document(summary: Summary, shrunk: Result | None, trace: Path | None) -> di
         "incomplete": [
             {"seed": seed, "faults": faults} for seed, faults in sorted(summary.incomplete.items())
         ],
-        "shrunk": None if shrunk is None else _violation(shrunk),
-        "traces": [] if trace is None else [str(trace)],
+        "shrunk": shrunk,
+        "traces": [str(trace) for trace in reports.traces],
     }
 
 
-def _violation(result: Result) -> dict[str, object]:
-    return {
-        "seed": result.scenario.seed,
+def _violation(result: Result | FailedWalk) -> dict[str, object]:
+    origin: dict[str, object]
+    if isinstance(result, FailedWalk):
+        origin = {"seed": result.seed, "walk": result.number, "faults": result.faults}
+    else:
+        scenario = result.scenario
+        origin = {"seed": scenario.seed, "walk": None, "faults": scenario.fault_kinds()}
+    return origin | {
         "violation": result.violation,
         "at_s": result.violation_us / MICROS_PER_SECOND,
         "trace_hash": result.trace_hash,
-        "faults": result.scenario.fault_kinds(),
-        "replay": _command(result.scenario),
+        "replay": _command(result),
     }

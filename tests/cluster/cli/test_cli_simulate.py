@@ -3,14 +3,25 @@
 import json
 import re
 import shlex
+from itertools import islice
 
 import pytest
 from typer.testing import CliRunner
 
 from bitnexus.cluster.cli.app import app
+from bitnexus.cluster.cli.testing import simulate
 from bitnexus.cluster.cli.testing.simulate import SimulateOptions, parse_seeds, run_simulate
 from bitnexus.cluster.errors import CommandError, ExitCode
-from tests.cluster.simulation.defects import DEFECTS
+from bitnexus.cluster.simulation.campaign import Summary
+from bitnexus.cluster.simulation.plans import from_seed
+from bitnexus.cluster.simulation.walks.chains import DurableChain
+from tests.cluster.simulation.defects import DEFECTS, Defect, replaced
+
+WALKS_ONLY = Defect(
+    "a walk's disk ignores a save",
+    ((DurableChain, "save", replaced(lambda *_: None)),),
+    "unsaved",
+)
 
 
 def options(folder, **changed):
@@ -106,7 +117,7 @@ def test_the_shrunk_replay_command_reproduces_the_failure(tmp_path):
 def test_a_replay_reproduces_the_settings_that_a_seed_chose(given, tmp_path):
     def violation(*words):
         done = CliRunner().invoke(app, [*words, "--json", "--trace-dir", str(tmp_path)])
-        (found,) = json.loads(done.stdout)["violations"]
+        (found,) = (each for each in json.loads(done.stdout)["violations"] if each["walk"] is None)
         assert found["replay"] in done.stderr
         return found
 
@@ -161,7 +172,7 @@ def test_an_unknown_scenario_is_an_input_error(tmp_path):
 
 @pytest.mark.parametrize(("text", "seeds"), [("3:6", [3, 4, 5]), ("9", [9])])
 def test_seeds_are_a_range_or_one(text, seeds):
-    assert seeds == parse_seeds(text)
+    assert seeds == list(parse_seeds(text))
 
 
 @pytest.mark.parametrize("text", ["", "a:b", "5:5", "1:2:3"])
@@ -169,3 +180,52 @@ def test_wrong_seeds_are_refused(text):
     with pytest.raises(CommandError) as caught:
         parse_seeds(text)
     assert ExitCode.USAGE == caught.value.exit_code
+
+
+def test_a_failing_walk_has_a_replay_command_and_a_short_trace(tmp_path):
+    rest = ["--json", "--workers", "1", "--trace-dir", str(tmp_path)]
+    with WALKS_ONLY.planted():
+        first = CliRunner().invoke(app, ["simulate", "--seeds", "0", *rest])
+        (found,) = json.loads(first.stdout)["violations"]
+        (trace,) = tmp_path.iterdir()
+        text = trace.read_text()
+        trace.unlink()
+        again = CliRunner().invoke(app, [*shlex.split(found["replay"])[1:], *rest])
+    assert (ExitCode.FAILED, ExitCode.FAILED) == (first.exit_code, again.exit_code)
+    assert [found] == json.loads(again.stdout)["violations"]
+    assert [str(trace)] == json.loads(first.stdout)["traces"]
+    assert text == trace.read_text()
+    assert len(text.splitlines()) < 60
+    assert text.splitlines()[-1] in first.stderr
+
+
+def test_walks_and_simulations_alternate_in_an_endless_range(monkeypatch):
+    jobs = []
+
+    def first_jobs(given, **_):
+        jobs.extend(islice(given, 4))
+        return Summary()
+
+    monkeypatch.setattr(simulate, "run_campaign", first_jobs)
+    run_simulate(SimulateOptions(seeds=f"5:{10**30}"))
+    assert [5, from_seed(5), 6, from_seed(6)] == jobs
+    jobs.clear()
+    run_simulate(SimulateOptions(seeds="5:7", nodes=3))
+    assert [5, 6] == [job.seed for job in jobs]
+
+
+def test_the_default_seeds_are_new_and_are_printed_before_they_run(monkeypatch, capsys):
+    ranges = []
+
+    def note_seeds(jobs, **_):
+        seeds = parse_seeds(re.search(r"--seeds (\S+)", capsys.readouterr().err)[1])
+        assert list(seeds) == [job.seed for job in jobs if not isinstance(job, int)]
+        ranges.append(seeds)
+        return Summary()
+
+    monkeypatch.setattr(simulate, "run_campaign", note_seeds)
+    for _ in range(2):
+        run_simulate(SimulateOptions(as_json=True))
+        assert ranges[-1] == parse_seeds(json.loads(capsys.readouterr().out)["seeds"])
+    assert [100, 100] == list(map(len, ranges))
+    assert ranges[0] != ranges[1]
