@@ -10,7 +10,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.block import TRANSACTION_ID_BYTES, transaction_ids
-from bitnexus.node.member.effects import RecordedRetry
 from bitnexus.node.member.forward_checks import valid_transactions
 from bitnexus.storage.index.recent import ids_of
 
@@ -21,36 +20,34 @@ if TYPE_CHECKING:
     from bitnexus.consensus.log import Log
     from bitnexus.node.member.forward_checks import Identified
     from bitnexus.node.member.mempool import Mempool
-    from bitnexus.node.member.pending_submissions import Submission
-    from bitnexus.storage.index.recent import Lookup, Place
+    from bitnexus.storage.index.recent import Lookup
 
-COMPARED_BYTES_PER_PUMP: Final = 1 << 20
-"""The stored bytes with which one pump compares retries. This takes at most about 5 ms."""
 _READ_BLOCKS: Final = 16
 _READ_BYTES: Final = 1 << 20
 
 
 class Deduplicator:
-    """Detects transactions whose ids are already queued, sealed or applied."""
+    """Detects, for one leadership, the ids that are already queued, sealed or applied."""
 
     def __init__(self, log: Log, lookup: Lookup, mempool: Mempool) -> None:
-        self._log = log
         self._lookup = lookup
         self._mempool = mempool
-        self.unapplied: set[bytes] = set()
-        """The ids in the leader's unapplied blocks. Empty on a follower."""
-        self._retries: list[RecordedRetry] = []
-        self._compared_bytes = 0
-
-    def reset(self, *, is_leader: bool) -> None:
-        """Rebuild `unapplied` after this member has gained or lost leadership."""
-        self.unapplied.clear()
-        if is_leader:
-            self.unapplied.update(unapplied_ids(self._log))
+        self.unapplied = set(unapplied_ids(log))
+        """The ids in the leader's unapplied blocks."""
 
     def is_in_flight(self, transaction_id: bytes) -> bool:
         """Return True if the id is in the leader's mempool or in an unapplied block."""
         return transaction_id in self.unapplied or transaction_id in self._mempool
+
+    def without_in_flight(self, transactions: dict[bytes, bytes]) -> dict[bytes, bytes]:
+        """Return the transactions, by id, that are not in flight."""
+        if self.unapplied.isdisjoint(transactions) and self._mempool.is_disjoint(transactions):
+            return transactions
+        return {
+            transaction_id: raw
+            for transaction_id, raw in transactions.items()
+            if not self.is_in_flight(transaction_id)
+        }
 
     def without_duplicates(
         self, transactions: Sequence[bytes], dropped: Counter[str]
@@ -70,24 +67,6 @@ class Deduplicator:
             pairs = valid_transactions(pairs, dropped)
         places = self._lookup.places([transaction_id for transaction_id, _ in pairs])
         return [pair for pair, place in zip(pairs, places, strict=True) if place is None]
-
-    def settle_retry(self, submission: Submission, slot: int, place: Place) -> None:
-        """Settle a retry with the original receipt, or with a conflict if its content differs.
-
-        A small retry can name a large transaction, so the stored size counts towards a budget.
-        """
-        retry = RecordedRetry(submission, slot, place)
-        block = self._log.recent_block(place.index)
-        if block is None or self._compared_bytes > COMPARED_BYTES_PER_PUMP:
-            self._retries.append(retry)
-            return
-        retry.settle(block)
-        self._compared_bytes += len(block.transactions[place.position])
-
-    def take_retries(self) -> tuple[RecordedRetry, ...]:
-        """Return the retries that must be settled in the background, and renew the budget."""
-        retries, self._retries, self._compared_bytes = tuple(self._retries), [], 0
-        return retries
 
 
 def unapplied_ids(log: Log) -> Iterable[bytes]:

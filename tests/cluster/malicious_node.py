@@ -143,13 +143,13 @@ def steals_as_leader(choose):
     """Returns the plant for malicious leaders. `choose` names the attack on a transfer, if any."""
 
     def make(right):
-        def seal_next(self):
-            requests = maybe_signed(self._mempool.next_block().values())
+        def seal_next(self, intake):
+            requests = maybe_signed(intake.mempool.next_block().values())
             for pending in payments(map(decode_operation, requests)):
                 if (name := choose(self, pending)) in ATTACKS and not has_attacked(self):
                     self.stole_in = seal_theft(self, ATTACKS[name][0], pending) and self.raft.term
             # It seals nothing after the theft, so that no other rule is broken.
-            return False if has_attacked(self) else right(self)
+            return False if has_attacked(self) else right(self, intake)
 
         return seal_next
 

@@ -1,20 +1,31 @@
 """Planted defects in the two changes of chain format 4: authors, and postings of zero."""
 
 from functools import partial
+from unittest.mock import patch
+
+from msgspec.structs import replace
 
 from bitnexus.consensus.accounts import blocks, follow_ups
-from bitnexus.node.member import replica
-from bitnexus.node.member.forward_queue import ForwardQueue
+from bitnexus.node.member import intake
+from bitnexus.node.member.forwarding import Forwarding
 from bitnexus.node.member.mempool import Mempool
 from bitnexus.node.member.pending_submissions import PendingSubmissions
 from tests.cluster.simulation.defects import Defect, replaced
 
 
 def one_author_per_forward(right):
-    def authors_by_content(forward):
-        return dict.fromkeys(right(forward), forward.authors[0] if forward.authors else "")
+    def authors_by_id(forward, transactions):
+        return right(replace(forward, authors=forward.authors[:1]), transactions)
 
-    return authors_by_content
+    return authors_by_id
+
+
+def forwards_batch_without_author(right):
+    def send_batch(self, batch):
+        with patch.object(batch, "author", ""):
+            return right(self, batch)
+
+    return send_batch
 
 
 def signs_expiries(right):
@@ -49,7 +60,7 @@ author_defect = partial(Defect, workload="mixed", seconds=4.0, profile="calm")
 AUTHOR_DEFECTS = (
     author_defect(
         "a follower forwards a batch without its author",
-        ((ForwardQueue, "whole", lambda right: lambda self, batch, _author: right(self, batch)),),
+        ((Forwarding, "send_batch", forwards_batch_without_author),),
         WRONG_AUTHOR,
     ),
     author_defect(
@@ -59,13 +70,13 @@ AUTHOR_DEFECTS = (
     ),
     author_defect(
         "all requests of a forward get the first author",
-        ((replica, "authors_by_content", one_author_per_forward),),
+        ((intake, "authors_by_id", one_author_per_forward),),
         WRONG_AUTHOR,
         profile="network",
     ),
     author_defect(
         "the leader queues a batch without its author",
-        ((Mempool, "set_author", replaced(lambda *_: None)),),
+        ((Mempool, "add_all", lambda right: lambda self, batch, _authors: right(self, batch, {})),),
         WRONG_AUTHOR,
     ),
     author_defect(

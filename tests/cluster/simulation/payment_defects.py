@@ -12,7 +12,7 @@ from bitnexus.consensus.accounts.operations import NO_OPTIONS, Capture, Reverse
 from bitnexus.consensus.accounts.results import decode_account, encode_result
 from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.accounts.tail import Tail
-from bitnexus.node.member import replica
+from bitnexus.node.member import intake
 from tests.cluster.simulation.account_defects import DIFFERS
 from tests.cluster.simulation.defects import Defect, replaced
 
@@ -54,7 +54,7 @@ def ignores_the_lock(right):
 
 # Groups
 
-QUEUES_SINGLY = replica, "group_size", replaced(lambda _raw: 1)
+QUEUES_SINGLY = intake, "group_size", replaced(lambda _raw: 1)
 """The leader deduplicates a forwarded group id by id, like an ordered batch."""
 
 

@@ -390,9 +390,20 @@ class Forgetful(set[bytes]):
 def forgets_tail(right):
     """Transactions that are sealed but not yet applied are sealed again."""
 
-    def init(self, **given):
-        right(self, **given)
-        self._dedup.unapplied = Forgetful()
+    def init(self, *given):
+        right(self, *given)
+        self.unapplied = Forgetful()
+
+    return init
+
+
+def keeps_queue(right):
+    """A member that leads again continues with the mempool of its last leadership."""
+
+    def init(self, raft, books, *given, **named):
+        right(self, raft, books, *given, **named)
+        self.mempool = vars(books).setdefault("kept_mempool", self.mempool)
+        self.dedup._mempool = self.mempool
 
     return init
 
@@ -487,11 +498,11 @@ def settles_by_index(right):
 def refuses_what_fills(right):
     """The transaction that fills the queue is accepted, but reported as refused."""
 
-    def add(self, *given):
-        taken = right(self, *given)
-        return bool(taken and len(self) < self._limits.transactions)
+    def admit(self, transactions, *given):
+        refused = right(self, transactions, *given)
+        return refused if self.mempool.has_room(0) else list(transactions)
 
-    return add
+    return admit
 
 
 def repeats_last(right):

@@ -20,7 +20,9 @@ from bitnexus.node.member.block_repair import BlockRepair
 from bitnexus.node.member.books import MemberBooks
 from bitnexus.node.member.deduplication import Deduplicator
 from bitnexus.node.member.expiries import ExpirySchedule
+from bitnexus.node.member.recorded_retries import RecordedRetries
 from bitnexus.node.member.replica import Replica
+from bitnexus.node.member.submissions import Submissions
 from bitnexus.node.member.transfer_cache import TransferCache
 from tests.cluster.simulation.defects import Defect, replaced
 from tests.cluster.simulation.plants import reads_by_lease
@@ -41,12 +43,13 @@ def acknowledges_own_tail(right):
 
 
 def keeps_ids(right):
-    def reset(self, *, is_leader):
-        kept = set(self.unapplied)
-        right(self, is_leader=is_leader)
-        self.unapplied |= kept
+    def init(self, log, *given):
+        right(self, log, *given)
+        kept = vars(log).setdefault("kept_ids", set())
+        kept |= self.unapplied
+        self.unapplied = kept
 
-    return reset
+    return init
 
 
 def evicts_follow_ups_first(right):
@@ -99,16 +102,16 @@ PLANTS = {
     "in 15 s without node": (2, Leadership, "next_commit_index", waits_for_all),
     "no majority confirmed it": (0, Leadership, "_confirm_reads", reads_by_lease),
     "no leadership transfer": (0, Leadership, "_send_timeout_now", replaced(lambda *_, **__: [])),
-    "a retry has no outcome": (0, Deduplicator, "settle_retry", DOES_NOTHING),
+    "a retry has no outcome": (0, RecordedRetries, "settle", DOES_NOTHING),
     "that its leader lacks": (10, Raft, "_send", acknowledges_own_tail),
-    "is still pending": (0, Deduplicator, "reset", keeps_ids),
+    "is still pending": (0, Deduplicator, "__init__", keeps_ids),
     "is due, but still open": (4, MemberBooks, "reset_expiries", DOES_NOTHING),
     "lacks the last follow-up": (4, TransferCache, "add", evicts_follow_ups_first),
     "still leads after": (17, Raft, "_transfer_leadership_at_once", stays_after_removal),
     "a stale read at .*: index": (3, ForwardedReads, "__init__", repeats_read_tokens),
     "wrong period lock": (7, Tail, "move_to", keeps_lock),
     "but the model gives": (4, sources, "_steps", stops_at_64_bits),
-    "has no response": (4, Replica, "_queue_whole", overlooks_shared_ids),
+    "has no response": (4, Submissions, "_accept_in_bulk", overlooks_shared_ids),
     # Two backoffs that outlast their cause: after a leader's refusals, and after a reconnection.
     "waiting 5 s: .* 3 pending writes": (10, Replica, "_on_heartbeat", replaced(Replica._step)),
     "still damaged .* cannot read the blocks": (8, BlockRepair, "reachable", DOES_NOTHING),

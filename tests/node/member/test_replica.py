@@ -13,9 +13,10 @@ from bitnexus.consensus.messages import (
     Heartbeat,
 )
 from bitnexus.consensus.ready import NEVER_US
-from bitnexus.node.member.mempool import Mempool, QueueLimits
+from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.pending_submissions import Submission
-from bitnexus.node.member.replica import RESEND_US, SEALS_PER_PUMP
+from bitnexus.node.member.replica import SEALS_PER_PUMP
+from bitnexus.node.member.resends import RESEND_US
 from bitnexus.node.member.sealing_pace import SMALL_PIPELINE_BLOCKS
 from bitnexus.node.protocol.outcomes import Accepted, NodeReceipt, Refusal, RefusalReason, Wait
 from tests.node.replica_network import ReplicaNetwork, ids, transaction
@@ -98,10 +99,10 @@ def test_same_id_with_other_content_is_refused_and_not_recorded(network, leader)
 def test_a_member_whose_clients_are_answered_does_not_wake_to_resend(network, leader):
     for number, replica in enumerate((leader, network.followers()[0])):
         outcomes = network.submit(replica, transaction(number))
-        assert replica._resends.due_us < NEVER_US
+        assert replica._submissions.resends.due_us < NEVER_US
         network.run_for(100_000)
         assert isinstance(outcomes[0], NodeReceipt)
-        assert replica._resends.due_us == NEVER_US
+        assert replica._submissions.resends.due_us == NEVER_US
 
 
 def test_a_lost_forward_is_resent_though_a_later_one_was_answered(network):
@@ -315,7 +316,7 @@ def test_refusal_is_not_final_for_a_write_that_a_former_leader_has_sealed(
     network.held = lambda message: isinstance(message, Append)
     network.run_for(2_000_000)
     successor = network.leader
-    successor._mempool = Mempool(QueueLimits(transactions=0))
+    successor._intake.mempool.has_room = lambda *_: False
     network.heal()
     network.run_for(200_000)
     assert successor.raft.member == leader.raft.leader
@@ -376,16 +377,12 @@ def test_accepted_submission_is_released_once_it_is_committed(network, leader):
 
 
 def test_leaderless_member_releases_expired_calls(network):
-    """They are also removed from the forward queue."""
     replica = network.running[0]
     for number in range(100):
         network.submit(replica, transaction(number))
         replica.expire(network.last_submission)
-    assert (0, 0, 0) == (
-        replica.load.waiting,
-        replica._pending.size_bytes,
-        len(replica._forward_queue),
-    )
+    assert 0 == replica.load.waiting
+    assert 0 == replica.load.waiting_bytes
 
 
 def test_same_transaction_sent_often_is_held_once(network):

@@ -44,7 +44,7 @@ def test_each_request_keeps_its_own_author(bank, is_ordered):
     ]
     bank.run_for(200_000)
     assert authors(*sent) == (["ann"] * 6 + [None] * 6 + ["b" * 63] * 6) * 3
-    assert not bank.leader._mempool.authors
+    assert not bank.leader._intake.mempool.authors
 
 
 def test_a_request_from_before_the_switch_has_its_author_if_it_is_sealed_later(bank):

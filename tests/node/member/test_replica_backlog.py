@@ -6,7 +6,7 @@ import pytest
 
 from bitnexus.consensus.messages import Forward
 from bitnexus.node.member.mempool import QueueLimits
-from bitnexus.node.member.replica import RESEND_US
+from bitnexus.node.member.resends import RESEND_US
 from tests.node.replica_network import ReplicaNetwork, ids, transaction
 
 
@@ -41,7 +41,7 @@ def test_a_leader_that_is_elected_again_commits_its_truncated_backlog(network):
 
 def test_a_large_backlog_is_offered_once_per_delay(network, monkeypatch):
     """The delay of this backlog exceeds `RESEND_US`, so ordinary resends would double the work."""
-    monkeypatch.setattr("bitnexus.node.member.replica.BACKLOG_TRANSACTION_US", RESEND_US // 4)
+    monkeypatch.setattr("bitnexus.node.member.resends.BACKLOG_TRANSACTION_US", RESEND_US // 4)
     leader = network.elect()
     leader.is_sealing_paused = True
     for first in (1, 3):

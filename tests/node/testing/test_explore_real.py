@@ -96,9 +96,9 @@ def test_a_batch_is_recorded_in_part_if_the_leader_stalls_after_a_block(tmp_path
     real, injected = [], []
     seal_next = Replica._seal_next
 
-    def seal_once(replica):
-        monkeypatch.setattr(Replica, "_seal_next", lambda _: False)
-        return seal_next(replica)
+    def seal_once(replica, intake):
+        monkeypatch.setattr(Replica, "_seal_next", lambda *_: False)
+        return seal_next(replica, intake)
 
     async def on_a_cluster():
         async with running_cluster(tmp_path, http=True) as cluster:
