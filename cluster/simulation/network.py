@@ -110,7 +110,7 @@ class Network:
             return
         for kind, rewrite in self.rewrites.items():
             if self._happens_quietly(kind) and (altered := rewrite(source, raw)) is not None:
-                self._trace.faults[kind] += 1
+                self._trace.count_fault(self._queue.now_us, kind)
                 raw = altered
         late_us = self._late_us((source, target), len(raw)) if self._hindrances else 0
         if late_us != 0:
@@ -174,7 +174,7 @@ class Network:
     def _happens(self, kind: SimulatedFault) -> bool:
         happens = self._happens_quietly(kind)
         if happens:
-            self._trace.faults[kind] += 1
+            self._trace.count_fault(self._queue.now_us, kind)
         return happens
 
     def _happens_quietly(self, kind: SimulatedFault) -> bool:

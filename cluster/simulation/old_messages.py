@@ -46,6 +46,6 @@ class OldMessages:
         if len(new) < REMEMBERED:
             new.append(raw)
         if old := self._old.get(machine.member, {}).get((source, kind)):
-            self._world.trace.faults[SimulatedFault.OLD_MESSAGES] += 1
+            self._world.trace.count_fault(self._world.queue.now_us, SimulatedFault.OLD_MESSAGES)
             self._world.network.repeated |= kind is Forward
             machine.receive(source, old.pop(0))

@@ -53,6 +53,12 @@ class Trace:
         self.event(now_us, kind, text.encode())
         self.line(now_us, f"FAULT {kind}: {text}")
 
+    def count_fault(self, now_us: int, kind: str) -> None:
+        """Record a fault that is too frequent for a description, such as a lost message."""
+        self.faults[kind] += 1
+        if self._columns is not None:
+            self.line(now_us, f"FAULT {kind}")
+
     def text(self) -> Iterator[str]:
         return iter(self._lines)
 

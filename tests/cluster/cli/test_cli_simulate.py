@@ -15,6 +15,7 @@ from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.simulation.campaign import Summary
 from bitnexus.cluster.simulation.plans import from_seed
 from bitnexus.cluster.simulation.walks.chains import DurableChain
+from bitnexus.consensus.append_entries import AppendHandler
 from tests.cluster.simulation.defects import DEFECTS, Defect, replaced
 
 WALKS_ONLY = Defect(
@@ -75,6 +76,36 @@ def test_the_first_failure_is_minimized_before_the_next_seed_runs(tmp_path):
     assert 1 == done.stderr.count("minimized")
     assert "random faults that remain: none" in done.stdout
     assert "--only none" in done.stdout
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_minimized_report_names_only_the_faults_in_its_trace(seed, tmp_path, monkeypatch):
+    """Without any run to minimize, the scenario keeps many kinds that it never injects."""
+    monkeypatch.setattr("bitnexus.cluster.simulation.campaign.MAX_RUNS", 0)
+    with next(each for each in DEFECTS if each.name == "a minority commits").planted():
+        done = CliRunner().invoke(
+            app,
+            shlex.split(f"simulate --seeds {seed} --profile chaos --json --trace-dir {tmp_path}"),
+        )
+    document = json.loads(done.stdout)
+    (trace,) = tmp_path.iterdir()
+    traced = set(re.findall(r"FAULT ([^:\n]+)", trace.read_text()))
+    named = re.search("random faults that remain: (.*)", done.stderr)[1].split(", ")
+    assert named == document["shrunk"]["faults"]
+    assert set(named) <= traced
+    assert set(named) < set(document["violations"][0]["faults"])
+
+
+def test_a_liveness_failure_shows_the_progress_and_the_dropped_messages(tmp_path, capsys):
+    def reject(handler, *_):
+        handler._dropped["invalid block: planted"] += 1
+        return False
+
+    with Defect("no block is valid", ((AppendHandler, "_enter", replaced(reject)),), "").planted():
+        run_simulate(options(tmp_path, replay=0, profile="calm", workload="records", as_json=True))
+    (found,) = json.loads(capsys.readouterr().out)["violations"]
+    assert re.search(r"tracks node\d as \(\w+, match 0, next \d", found["violation"])
+    assert re.search(r"has dropped \(.*invalid block: planted: \d", found["violation"])
 
 
 def test_only_selects_kinds_of_fault():
