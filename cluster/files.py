@@ -54,6 +54,17 @@ def require_text_suffix(output: Path | None, suffix: str) -> None:
         raise CommandError(f"{detail}. Use the suffix {suffix}. {advice}", ExitCode.USAGE)
 
 
+def require_other_file(output: Path, source: Path) -> None:
+    """Raise CommandError if `output` is the input file `source`, under any name or link."""
+    try:
+        is_same = output.samefile(source)
+    except OSError:  # the command reports a missing input or an unwritable output itself
+        return
+    if is_same:
+        detail = f"the output {output} would overwrite the input {source}. Choose another file"
+        raise CommandError(detail, ExitCode.USAGE)
+
+
 def read_genesis(file: Path) -> Genesis:
     """Read a genesis file; raises CommandError."""
     from bitnexus.consensus.membership.members import load_genesis

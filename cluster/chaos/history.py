@@ -401,6 +401,8 @@ class End(Line, tag="end", frozen=True, kw_only=True, gc=False):
     """Errors that the harness detected and that no other line records."""
     has_unrecorded_clients: bool = False
     """Clients whose calls are not in this history may have written to the cluster."""
+    healing_us: int | None = None
+    """When the run began to heal all faults, or None if it had no such stage."""
 
 
 AnyOperation = Write | Read | Balance | ReceiptRead | Head | BlockRead | Events | Status | Change

@@ -262,17 +262,24 @@ def send_signal(pid: int | None, number: signal.Signals, *, to_group: bool = Fal
             (os.killpg if to_group else os.kill)(pid, number)
 
 
-def catch_signals(on_signal: Callable[[int], None]) -> None:
+def catch_signals(on_signal: Callable[[int], None]) -> list[signal.Signals]:
     """Call `on_signal` with 1 for the first SIGINT or SIGTERM, 2 for the second, and so on.
 
     SIGHUP always counts as a first signal. A signal that was ignored when the process started stays
-    ignored.
+    ignored. Return a list that collects the signals as they arrive.
     """
     loop, numbers = asyncio.get_running_loop(), count(1)
+    received: list[signal.Signals] = []
+
+    def receive(number: signal.Signals) -> None:
+        received.append(number)
+        on_signal(1 if number is signal.SIGHUP else next(numbers))
+
     for number in (signal.SIGINT, signal.SIGTERM):
         if signal.getsignal(number) is not signal.SIG_IGN:
-            loop.add_signal_handler(number, lambda: on_signal(next(numbers)))
-    on_hangup(lambda: on_signal(1))
+            loop.add_signal_handler(number, receive, number)
+    on_hangup(lambda: receive(signal.SIGHUP))
+    return received
 
 
 def signal_child(process: asyncio.subprocess.Process, number: signal.Signals) -> None:

@@ -83,7 +83,10 @@ def test_closed_output_does_not_prevent_a_restart(tmp_path, options):
         assert running_up.process.wait(DEADLINE_S) == ExitCode.OK
 
 
-def test_a_signal_while_starting_stops_everything(tmp_path):
+@pytest.mark.parametrize(
+    ("number", "code"), [(signal.SIGINT, ExitCode.INTERRUPTED), (signal.SIGTERM, ExitCode.OK)]
+)
+def test_a_signal_while_starting_stops_everything(tmp_path, number, code):
     """The signal arrives before there is a leader."""
     prepare(tmp_path)
     (tmp_path / "node1" / "exit-code").write_text("1")
@@ -91,8 +94,8 @@ def test_a_signal_while_starting_stops_everything(tmp_path):
         assert "node1 exited with code 1" in str(running_up.next_line()["event"])
         pids = [int(wait_for_file(tmp_path / name / "pid")) for name in ("node2", "node3")]
         pidfds = [os.pidfd_open(pid) for pid in pids]
-        running_up.process.send_signal(signal.SIGINT)
-        assert running_up.process.wait(DEADLINE_S) == ExitCode.INTERRUPTED
+        running_up.process.send_signal(number)
+        assert code == running_up.process.wait(DEADLINE_S)
         wait_for_ends(pidfds)
     prepare(tmp_path)
 

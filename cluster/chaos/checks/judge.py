@@ -68,7 +68,7 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     is_sound: bool
     """True if no rule was violated."""
     is_complete: bool
-    """True if the run finished, its chain was recorded, and each scheduled fault had an effect."""
+    """False if `notes` gives a reason why the run proves less than it should."""
     sentence: str
     notes: tuple[str, ...]
     operations: int
@@ -162,7 +162,19 @@ def _notes(case: Case, tally: checker.Tally, *, has_chain: bool, is_torn: bool) 
         notes.append("the run was interrupted, so nodes with an incomplete chain are not reported")
     if not has_chain:
         notes.append("the history has no chain, so the clients' results were not checked")
+    if _has_no_write_before_healing(case):
+        notes.append("no write was acknowledged before the healing, so no fault could lose a write")
     return (*notes, *missed_faults(case))
+
+
+def _has_no_write_before_healing(case: Case) -> bool:
+    healing_us = None if case.end is None else case.end.healing_us
+    return healing_us is not None and not any(
+        isinstance(call, checker.Write)
+        and call.outcome is checker.WriteOutcome.ACKNOWLEDGED
+        and call.complete_us <= healing_us
+        for call in case.operations
+    )
 
 
 def _verdicts(

@@ -21,7 +21,7 @@ from rich.console import Console
 from rich.text import Text
 
 from bitnexus.cluster.cli.node_options import DEFAULT_NODES, JsonOption, with_options
-from bitnexus.cluster.errors import ClusterError, CommandError, ExitCode
+from bitnexus.cluster.errors import ENDING, ClusterError, CommandError, ExitCode
 from bitnexus.cluster.local.demo import check_directory, run_demo
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.postgres import PostgresMissingError, find_programs
@@ -234,14 +234,14 @@ async def run_up(options: ClusterOptions, reporter: Reporter, *, is_demo: bool =
             is_forced = True
             cluster.kill_now()
 
-    catch_signals(on_signal)
+    received = catch_signals(on_signal)
     starting = asyncio.create_task(_start(cluster, reporter), name="start the cluster")
     asked = asyncio.create_task(is_asked.wait(), name="wait for a signal")
     await asyncio.wait({starting, asked}, return_when=asyncio.FIRST_COMPLETED)
     if not starting.done():
         starting.cancel()
         await asyncio.wait({starting})
-        return ExitCode.INTERRUPTED
+        return ExitCode.OK if received[0] in ENDING and not is_forced else ExitCode.INTERRUPTED
     try:
         await starting
         try:

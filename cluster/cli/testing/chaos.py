@@ -53,7 +53,8 @@ from bitnexus.cluster.chaos.sites import disk
 from bitnexus.cluster.chaos.sites.joined import faults_at
 from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.node_options import JsonOption, with_options
-from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
+from bitnexus.cluster.errors import ENDING, CommandError, ExitCode, exit_on
+from bitnexus.cluster.files import require_other_file
 from bitnexus.cluster.local.postgres import PostgresMissingError, find_programs
 from bitnexus.cluster.local.process import catch_signals, raise_file_limit
 from bitnexus.cluster.output import print_result, print_table, write_json
@@ -174,7 +175,7 @@ def run_command(*, options: ChaosOptions) -> None:
     disks and clocks of a joined cluster are not touched.
 
     The seed fixes the fault schedule, but the timing of real processes differs between runs. Exit
-    codes are the same as for `check`, or 130 after Ctrl-C.
+    codes are the same as for `check`, or 130 after Ctrl-C, 129 after SIGHUP and 143 after SIGTERM.
     """
     scenario = _scenario(options)
     _raise_limit(scenario)
@@ -190,12 +191,12 @@ def run_command(*, options: ChaosOptions) -> None:
         network=network,
     )
     with exit_on(HistoryError, code=ExitCode.FAILED):
-        breaches, was_stopped = uvloop.run(_run(run_options, is_quiet=options.as_json))
+        breaches, stop_code = uvloop.run(_run(run_options, is_quiet=options.as_json))
         verdict = judge(HistoryReader(out / "history.jsonl"))
         page = write_report(verdict, gather(HistoryReader(out / "history.jsonl")))
         (out / REPORT_FILE).write_text(page, encoding="utf-8")
     _print_result(verdict, breaches, out, as_json=options.as_json)
-    raise typer.Exit(ExitCode.INTERRUPTED if was_stopped else _exit_code(verdict))
+    raise typer.Exit(stop_code or _exit_code(verdict))
 
 
 ReportOption = Annotated[
@@ -223,8 +224,8 @@ def check(history: HistoryArgument, *, as_json: JsonOption = False) -> None:
     """Check a history for consistency, and show a minimal counterexample for each violation.
 
     Exit codes: 0 if all checks pass, 1 if there is a violation, 22 if the file is not a history or
-    the check is incomplete. It is incomplete if the history is truncated, or if a scheduled fault
-    was skipped or had no effect.
+    the check is incomplete. It is incomplete if the history is truncated, if a scheduled fault was
+    skipped or had no effect, or if no write was acknowledged before the healing.
     """
     verdict = _judge(history)
     if as_json:
@@ -238,8 +239,10 @@ def check(history: HistoryArgument, *, as_json: JsonOption = False) -> None:
 def report(history: HistoryArgument, *, output: ReportOption, as_json: JsonOption = False) -> None:
     """Check a history and write the results as a self-contained HTML report.
 
-    An existing file is overwritten. Exit codes are the same as for `check`.
+    An existing file is overwritten, unless it is the history. Exit codes are the same as for
+    `check`.
     """
+    require_other_file(output, history)
     verdict = _judge(history)
     page = write_report(verdict, gather(HistoryReader(history)))
     try:
@@ -390,8 +393,8 @@ def _replay_command(options: ChaosOptions, scenario: Scenario) -> str:
     return " ".join(words)
 
 
-async def _run(options: RunOptions, *, is_quiet: bool) -> tuple[tuple[str, ...], bool]:
-    """Run the scenario with live progress. Return the violations and True if interrupted."""
+async def _run(options: RunOptions, *, is_quiet: bool) -> tuple[tuple[str, ...], ExitCode | None]:
+    """Run the scenario with live progress. Return the violations, and a signal's exit code."""
     run = Run(options)
 
     def on_signal(number: int) -> None:
@@ -399,10 +402,11 @@ async def _run(options: RunOptions, *, is_quiet: bool) -> tuple[tuple[str, ...],
             run.kill_now()
         run.asked_to_stop.set()
 
-    catch_signals(on_signal)
+    received = catch_signals(on_signal)
     watching = asyncio.create_task(_watch(run, is_quiet=is_quiet), name="show the run")
     try:
-        return await run.execute(), run.asked_to_stop.is_set()
+        breaches = await run.execute()
+        return breaches, ENDING.get(received[0], ExitCode.INTERRUPTED) if received else None
     finally:
         watching.cancel()
         with contextlib.suppress(asyncio.CancelledError):

@@ -2,6 +2,7 @@
 
 import json
 import resource
+from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 
@@ -105,6 +106,22 @@ def test_a_report_is_written(request, tmp_path, name, code):
     assert (code, "") == (result.code, result.stderr)
     assert result.stdout.endswith(f"wrote {output}\n")
     assert output.read_text().startswith("<!DOCTYPE html>")
+
+
+@pytest.mark.parametrize("name", ["good", "./good", "sub/../good", "soft", "hard", "here/good"])
+def test_a_report_never_overwrites_its_history(good, name, monkeypatch):
+    monkeypatch.chdir(good.parent)
+    Path("sub").mkdir()
+    Path("soft").symlink_to(good)
+    Path("hard").hardlink_to(good)
+    Path("here").symlink_to(".")
+    before = good.read_bytes()
+    for history, output in ((str(good), name), (name, str(good))):
+        result = run("chaos", "report", history, "-o", output)
+
+        assert ExitCode.USAGE == result.code
+        assert "would overwrite the input" in result.error
+        assert before == good.read_bytes()
 
 
 def test_a_report_that_cannot_be_written_is_named(good, tmp_path):

@@ -183,6 +183,16 @@ def test_valid_history_passes_and_exercises_the_rules():
     assert verdict.sentence.startswith("Check passed: 9 operations and 1 fault, ")
 
 
+@pytest.mark.parametrize(("healing_s", "is_complete"), [(1.05, False), (1.15, True)])
+def test_a_run_needs_an_acknowledged_write_before_the_healing(healing_s, is_complete):
+    """The first write is sent at 1 s, and acknowledged at 1.1 s."""
+    verdict = judge(changed("end", healing_us=int(healing_s * S)))
+
+    assert verdict.is_sound
+    assert is_complete == verdict.is_complete
+    assert is_complete == verdict.sentence.startswith("Check passed")
+
+
 def test_every_leader_change_is_reported_as_a_failover():
     """No fault takes these leaders down. The first still claims to lead after it is replaced."""
     claims = (29, "a", 1), (31, "a", 1), (33, "a", 1), (33, "c", 2), (34, "a", 1), (41, "b", 5)
