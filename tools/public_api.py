@@ -124,17 +124,20 @@ def _source_of(function: Callable[..., object] | None) -> str:
 def signature(function: Callable[..., object]) -> str:
     """Format the parameters without types. A default that is not a literal is shown as `...`."""
     try:
-        parameters = inspect.signature(function).parameters.values()
+        shown = [each.replace(annotation=each.empty) for each in public_parameters(function)]
     except ValueError:  # an exception that has no constructor of its own
         return ""
-    shown = []
-    for one in parameters:
-        if unpacked := _UNPACKED.get(one.annotation):
-            keys = unpacked.__annotations__
-            shown += [inspect.Parameter(key, one.KEYWORD_ONLY, default=None) for key in keys]
-        elif one.name != "self":
-            shown.append(one.replace(annotation=one.empty, default=_default(one)))
     return str(inspect.Signature(shown)).replace("=Ellipsis", "=...")
+
+
+def public_parameters(function: Callable[..., object]) -> Iterator[inspect.Parameter]:
+    """Yield the parameters except `self`, with the keys of a typed `**kwargs` as keywords."""
+    for parameter in inspect.signature(function).parameters.values():
+        if unpacked := _UNPACKED.get(parameter.annotation):
+            for key, hint in unpacked.__annotations__.items():
+                yield inspect.Parameter(key, parameter.KEYWORD_ONLY, default=None, annotation=hint)
+        elif parameter.name != "self":
+            yield parameter.replace(default=_default(parameter))
 
 
 def _default(parameter: inspect.Parameter) -> object:

@@ -6,19 +6,33 @@ import ast
 import inspect
 import re
 import sys
-import textwrap
 from contextlib import suppress
 from enum import Enum
 from functools import cache
+from importlib import import_module
 from itertools import pairwise
 from types import UnionType
-from typing import TYPE_CHECKING, Annotated, Any, Union, get_args, get_origin, get_type_hints
+from typing import (
+    TYPE_CHECKING,
+    Annotated,
+    Any,
+    Final,
+    ForwardRef,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 import bitnexus.testing
-from tools.public_api import LIST, signature
+from tools.public_api import LIST, public_parameters
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+_WIDTH: Final = 88
+_NAME: Final = re.compile(r"(?<![\w.'])[A-Z]\w+")
+"""Matches a name in an annotation that can be a type alias."""
 
 
 def paragraphs() -> Iterator[str]:
@@ -27,7 +41,9 @@ def paragraphs() -> Iterator[str]:
     yield (
         "This page lists the names that `bitnexus` and `bitnexus.testing` export. "
         "[The Python client](../develop/python.md) explains how to use them. `LedgerClient` has "
-        "the methods of [`Ledger`](#ledger), as coroutines and asynchronous iterators."
+        "the methods of [`Ledger`](#ledger), as coroutines and asynchronous iterators. "
+        "A default of `...` is not a literal. If the argument's type includes `Unchanged`, omit "
+        "the argument to keep the current value."
     )
     sections: dict[str, list[str]] = {
         name: [] for name in ("Clients", "Functions", "Types", "Errors", "Testing")
@@ -67,7 +83,7 @@ def _class(kind: type) -> Iterator[str]:
     own = [one for one in kind.__mro__ if one not in inherited and "bitnexus" in one.__module__]
     constructor = next((vars(one)["__init__"] for one in own if "__init__" in vars(one)), None)
     if inspect.isfunction(constructor) and constructor.__module__.startswith("bitnexus"):
-        yield _code(kind.__name__ + signature(constructor))
+        yield _signature(kind.__name__, constructor, "")
         yield from (_doc(kind.__doc__), _doc(constructor.__doc__))
     else:
         yield _doc(kind.__doc__)
@@ -131,18 +147,80 @@ def _type(hint: Any, notes: list[str]) -> str:  # noqa: ANN401 - any annotation
 
 @cache
 def _classes(module: str) -> dict[str, ast.ClassDef]:
-    tree = ast.parse(inspect.getsource(sys.modules[module]))
-    return {one.name: one for one in tree.body if isinstance(one, ast.ClassDef)}
+    return {one.name: one for one in _tree(module).body if isinstance(one, ast.ClassDef)}
+
+
+@cache
+def _tree(module: str) -> ast.Module:
+    return ast.parse(inspect.getsource(import_module(module)))
 
 
 def _call(name: str, function: Any) -> str:  # noqa: ANN401 - a function or a method
     prefix = "await " if inspect.iscoroutinefunction(function) else ""
-    returned = inspect.signature(function).return_annotation
-    return _code(f"{prefix}{name}{signature(function)} -> {returned}")
+    returned = _expand(inspect.signature(function).return_annotation, _module_of(function))
+    return _signature(prefix + name, function, f" -> {returned}")
 
 
-def _code(text: str) -> str:
-    return f"```text\n{textwrap.fill(text, 88, subsequent_indent='    ')}\n```"
+def _signature(name: str, function: Any, suffix: str) -> str:  # noqa: ANN401 - as in `_call`
+    """Return a code block with the typed parameters, on one line or else on a line each."""
+    parameters = list(public_parameters(function))
+    bare = [each.replace(annotation=each.empty, default=each.empty) for each in parameters]
+    typed = {each.name: _type_and_default(each, _module_of(function)) for each in parameters}
+    words = str(inspect.Signature(bare))[1:-1].split(", ")  # includes `*` and `/`
+    shown = [word + typed.get(word.lstrip("*"), "") for word in words]
+    text = f"{name}({', '.join(shown)}){suffix}"
+    if len(text) > _WIDTH:
+        lines = "".join(f"    {parameter},\n" for parameter in shown)
+        text = f"{name}(\n{lines}){suffix}"
+    return f"```text\n{text}\n```"
+
+
+def _type_and_default(parameter: inspect.Parameter, module: str) -> str:
+    hint = parameter.annotation
+    if isinstance(hint, ForwardRef):  # a key of a TypedDict, which can be in another module
+        text = f": {_expand(hint.__forward_arg__, str(hint.__forward_module__))}"
+    else:
+        text = "" if hint is parameter.empty else f": {_expand(hint, module)}"
+    if parameter.default is parameter.empty:
+        return text
+    return f"{text} = {'...' if parameter.default is ... else repr(parameter.default)}"
+
+
+def _module_of(function: Any) -> str:  # noqa: ANN401 - as in `_call`
+    return str(inspect.unwrap(function).__module__)
+
+
+def _expand(annotation: str, module: str) -> str:
+    """Replace the private type aliases of an annotation in `module` with their definitions.
+
+    This reads the source, because most modules import their aliases only for type checkers.
+    """
+
+    def definition(name: re.Match[str]) -> str:
+        return name[0] if name[0] in dir(bitnexus) else _definition(name[0], module)
+
+    return _NAME.sub(definition, re.sub(r"\bdt\.", "", annotation))
+
+
+@cache
+def _definition(name: str, module: str) -> str:
+    """Return the expanded value of a type alias, or `name` if it is not an alias."""
+    for statement in _statements(_tree(module).body):
+        match statement:
+            case ast.Assign([ast.Name(target)], value) | ast.AnnAssign(ast.Name(target), _, value):
+                if target == name and value is not None and not isinstance(value, ast.Call):
+                    return _expand(ast.unparse(value), module)
+            case ast.ImportFrom(str(source), imported) if source.startswith("bitnexus"):
+                for alias in imported:
+                    if name == (alias.asname or alias.name):
+                        return _definition(alias.name, source)
+    return name
+
+
+def _statements(body: list[ast.stmt]) -> Iterator[ast.stmt]:
+    """Yield a module's statements, including the statements under `if TYPE_CHECKING`."""
+    for statement in body:
+        yield from statement.body if isinstance(statement, ast.If) else [statement]
 
 
 def _doc(text: str | None) -> str:

@@ -1,5 +1,6 @@
 """The generated pages in docs/reference/ and the TypeScript types are up to date."""
 
+import ast
 import re
 
 import bitnexus
@@ -26,3 +27,17 @@ def test_the_python_reference_has_every_public_name():
     headings = set(re.findall(r"(?m)^#+ (\S+)$", (DIRECTORY / "python.md").read_text("utf-8")))
     methods = {f"Ledger.{name}" for name in dir(bitnexus.Ledger) if not name.startswith("_")}
     assert set() == {*bitnexus.__all__, *methods} - headings
+
+
+def test_the_python_reference_has_the_type_of_every_argument():
+    page = (DIRECTORY / "python.md").read_text("utf-8")
+    signatures = re.findall(r"(?s)```text\n(?:await )?(.*?)\n```", page)
+    arguments = [
+        (text.partition("(")[0], node)
+        for text in signatures
+        for node in ast.walk(ast.parse(f"def {text}: ..."))
+        if isinstance(node, ast.arg)
+    ]
+    assert len(arguments) > len(signatures)
+    assert [] == [(function, node.arg) for function, node in arguments if node.annotation is None]
+    assert [] == re.findall(r"\w+(?<!Path)Like\b|Unpack\[", "".join(signatures))
