@@ -3,15 +3,19 @@
 Sphinx with MyST reads CommonMark as GitHub does, and its search works from `file:` URLs without a
 network. The site includes the Markdown files outside `docs/`, and offers other linked files as
 downloads, so it needs no address of the repository. A broken link fails the build.
+The build fetches Mermaid with npm and copies it into the site, where it draws the diagrams.
 """
 
 from __future__ import annotations
 
+import hashlib
+import html
 import json
 import re
 import shutil
 import subprocess
 import sys
+import tarfile
 import tempfile
 from functools import partial
 from pathlib import Path
@@ -35,6 +39,9 @@ SETTINGS: Final = {
     "smartquotes": False,  # would turn the two dashes of an option into one
     "suppress_warnings": ["misc.highlighting_failure"],  # examples abbreviate with an ellipsis
 }
+MERMAID: Final = "@mermaid-js/tiny@11.17.2"
+MERMAID_SHA256: Final = "28302a2f6bd556bfd223acff76a1fd511bcc9e6f1cac1bad91b904469aeca102"
+_DIAGRAM: Final = re.compile(r"(?ms)^```mermaid\n(.*?)^```$")
 _LINK: Final = re.compile(r"\]\(([^)#:\s]+)\)")
 _SUMMARY: Final = re.compile(r"(?m)^\| \[[^]]+\]\((\S+)\) \| (.+)\. \|$")
 """A row of the manual's index, with a page and its summary."""
@@ -44,10 +51,11 @@ def build(output: Path) -> None:
     """Write the site to `output`. Exit after any warning."""
     with tempfile.TemporaryDirectory(prefix="bitnexus-manual-") as scratch:
         source = copy_tracked_files(Path(scratch, "source").resolve())
+        _add_mermaid(output / "_static", Path(scratch))
         pages = sorted(source.rglob("*.md"))
         for page in pages:
             text = _LINK.sub(partial(_link_to_file, page), page.read_text("utf-8"))
-            page.write_text(text, "utf-8")
+            page.write_text(_with_diagrams(text, page.relative_to(source)), "utf-8")
         pages.remove(source / "README.md")  # becomes the start page
         captions = _captions(source, pages)
         (source / "index.md").write_text(_start_page(source, captions), "utf-8")
@@ -70,6 +78,37 @@ def copy_tracked_files(target: Path) -> Path:
         (target / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, target / name, follow_symlinks=False)
     return target
+
+
+def _add_mermaid(static: Path, scratch: Path) -> None:
+    """Write Mermaid, its licence and the script that calls it to the directory `static`."""
+    if not shutil.which("npm"):
+        sys.exit("tools/manual: install npm, which fetches the library for the diagrams")
+    fetch = ("npm", "pack", "--loglevel=error", "--prefer-offline", MERMAID)
+    if subprocess.call(fetch, cwd=scratch, stdout=subprocess.DEVNULL):
+        sys.exit(f"tools/manual: npm could not fetch {MERMAID}")
+    (archive,) = scratch.glob("*.tgz")
+    if (checksum := hashlib.sha256(archive.read_bytes()).hexdigest()) != MERMAID_SHA256:
+        sys.exit(f"tools/manual: {MERMAID} has the SHA-256 {checksum}, not {MERMAID_SHA256}")
+    static.mkdir(parents=True, exist_ok=True)
+    with tarfile.open(archive) as package:
+        for member, name in (("dist/mermaid.tiny.js", "mermaid.js"), ("LICENSE", "mermaid.txt")):
+            content = package.extractfile(f"package/{member}")
+            assert content is not None
+            (static / name).write_bytes(content.read())
+    shutil.copy(ROOT / "tools/manual_diagrams.js", static)
+
+
+def _with_diagrams(text: str, page: Path) -> str:
+    """Replace each Mermaid block with an element for its picture, and load the scripts."""
+    text, count = _DIAGRAM.subn(
+        lambda block: f'<pre class="mermaid">\n{html.escape(block[1])}</pre>', text
+    )
+    if not count:
+        return text
+    static = "../" * len(page.parent.parts) + "_static"
+    names = ("mermaid.js", "manual_diagrams.js")
+    return text + "".join(f'\n<script src="{static}/{name}"></script>\n' for name in names)
 
 
 def _link_to_file(page: Path, link: re.Match[str]) -> str:
