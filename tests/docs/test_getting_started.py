@@ -17,13 +17,22 @@ import pytest
 from bitnexus.cluster.cli.start.up import _psql_command
 from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.local.postgres import find_programs
-from tests.support.manual import code_blocks, examples, examples_in, text_of
+from tests.support.manual import code_blocks, examples, text_of
 from tests.support.subprocesses import run_captured
 from tools.packages import cluster
 
 PROGRAMS = Path(sys.executable).parent
 FAILURES = {"declined": ExitCode.DECLINED, "error": ExitCode.VERIFY_FAILED}
 """The exit code of an example, by the first word of its output."""
+VARYING = re.compile(
+    r"\w{8}-\w{4}-7\w{3}-\w{4}-\w{12}"  # a generated id
+    r"|\d{4}-\d\d-\d\dT[\d:.]+Z"
+    r'|(?:(?<=block )|(?<=index":)|(?<=term )|(?<=node))\d+'
+    r"|(?<=local \()\w+"  # the cluster id
+    r"|(?<=  )[\d,]+$|[\d,]+(?= operations| rules)",  # the counts of a chaos run
+    re.MULTILINE,
+)
+"""Matches the values in the README's output that differ between runs."""
 
 
 class Terminal:
@@ -85,31 +94,40 @@ def terminal():
         yield one
 
 
+def comparable(output):
+    """Mask the varying values, and remove whitespace because the README wraps long lines."""
+    return "".join(VARYING.sub("#", output).split())
+
+
+def current_term(terminal):
+    return json.loads(terminal.run("bitnexus status --json"))["term"]
+
+
 @pytest.mark.postgres
 @pytest.mark.timeout(400)
 def test_the_readmes_and_the_accounts_page(terminal):
     ready = terminal.up()
     terminal.variables["PATH"] += f"{os.pathsep}{find_programs()}"
-    setup, *sessions = examples("../README.md", "sh")
+    (_, setup), *sessions = code_blocks(text_of("../README.md"), "sh|console")
     assert ["up", "test"] == re.findall(r"(?m)^\./tools/dev (\S+) +#", setup)
-    payments = []
-    for line in "".join(sessions).splitlines():
-        if line.startswith("leader="):
-            terminal.variables["leader"] = terminal.run(f'{line} && printf %s "$leader"')
+    term = current_term(terminal)
+    for language, session in sessions:
+        if language == "sh":
+            terminal.run("set -e\n" + session)
             continue
-        if line.startswith("psql"):  # the copy lags behind the ledger
-            terminal.wait_for(_psql_command(ready["postgres_dsn"]), "85.01")
-        output = terminal.expect(line, line.partition(" # ")[2] or "...")
-        if line.partition(" # ")[0].rstrip().endswith("--id order-17"):
-            payments.append(output)
-    payment, repeated = payments
-    replay, _, after_refund = repeated.partition("\n\n")[2].rpartition("\n\n")
-    assert (payment, True) == (f"{replay}\n", "remaining" in after_refund)
+        for command, shown in re.findall(r"(?m)^\$ ((?:.*\\\n)*.*)\n((?:[^$].*\n)*)", session):
+            if command.startswith("leader="):
+                terminal.variables["leader"] = terminal.run(f'{command} && printf %s "$leader"')
+                continue
+            if command.startswith("psql"):  # the copy lags behind the ledger
+                terminal.wait_for(_psql_command(ready["postgres_dsn"]), "80.01")
+            output = terminal.run(command)
+            pattern = ".*".join(re.escape(comparable(part)) for part in shown.split("..."))
+            assert re.fullmatch(pattern, comparable(output)), f"{command}\n{output}"
+    assert term < current_term(terminal)
     assert "2\n" == terminal.run('grep -c event=node_started "data/$leader/log"')
 
-    for program in examples_in(
-        text_of("../README.md") + text_of("../tools/client/README.md"), "python"
-    ):
+    for program in examples("../tools/client/README.md", "python"):
         terminal.run_program(program)
 
     for text in examples("concepts/accounts.md", "sh"):

@@ -16,7 +16,7 @@ from random import Random
 import pytest
 import pytest_asyncio
 
-from bitnexus import Ledger, id_to_uuid
+from bitnexus import id_to_uuid
 from bitnexus.cluster.new.authority import Authority
 from bitnexus.node import VERSION
 from bitnexus.node.api.http.credentials import Credentials
@@ -29,7 +29,7 @@ from tests.house_rules import ROOT
 from tests.node.books_stage import served_books
 from tests.node.client.failover_scenarios import SCENARIOS
 from tests.programs import require_commit, require_npm_packages, require_program
-from tests.support.manual import examples, examples_in, text_of
+from tests.support.manual import examples_in, text_of
 from tests.support.releases import COMMITS
 from tests.tools.typescript_package import PACKAGE, built, copy_package, run, thorough
 from tools.packages import cluster
@@ -361,20 +361,3 @@ async def test_the_guide_runs_from_the_tarball_in_an_empty_project(project, tmp_
         output = await run("bash", "-ec", start, cwd=project, BITNEXUS_TOKEN=token, **NPM)
     expected = re.findall(r"console\.log\(.*; // (.*)", program)
     assert expected == output.splitlines()[-len(expected) :]
-
-
-@pytest.mark.asyncio
-async def test_the_example_of_the_readme(built, tmp_path):
-    (program,) = examples("../README.md", "ts")
-    with cluster(Path(sys.executable).parent, tmp_path, "--nodes=1", "--postgres=none") as ready:
-        url = ready["nodes"][0]["http"]
-        with Ledger(url) as ledger:
-            ledger.open_account("ada", currency="EUR", floor=None)
-            ledger.open_account("shop", currency="EUR")
-        (built / "readme.mts").write_text(program.replace("http://127.0.0.1:8001", url))
-        tsc = built / "node_modules/.bin/tsc"
-        await run(
-            tsc, "--strict", "--skipLibCheck", "--module", "nodenext", "readme.mts", cwd=built
-        )
-        output = await run("node", "readme.mjs", cwd=built)
-    assert re.findall(r"; // (.*)", program) == output.splitlines()
