@@ -1,5 +1,6 @@
 """Error messages name the real cause, against a follower of a real cluster."""
 
+import re
 import socket
 
 import pytest
@@ -183,6 +184,14 @@ def test_write_shows_the_typed_id_and_reports_a_repeat(served, command):
     refund = command(f"reverse {ada}:order --key refund").stdout
     assert refund.startswith("key       refund\n")
     assert f"({ada}:order)" in refund
+
+
+def test_repeat_after_a_partial_refund_shows_the_remainder(served, command):
+    _, ada, shop = served.open()
+    line = f"transfer {ada} {shop} 10 EUR --id {ada}:order"
+    assert "remaining" not in command(line).stdout
+    command(f"reverse {ada}:order --amount 4")
+    assert re.search(rf"remaining +currency\n{ada} +-6.00", command(line).stdout)
 
 
 def test_first_write_with_a_lost_response_is_not_reported_as_earlier(served, command, monkeypatch):
