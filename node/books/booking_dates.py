@@ -238,6 +238,16 @@ class DateOrder:
                 page.append(Position(key, balance + entries.amounts[number + 1], held + change))
         return page
 
+    async def is_changed_after(self, place: Place, day: str, index: int) -> bool:
+        """Return True if an entry after `place` changed an amount on or before `day`."""
+        async for _, entries in self._walk(day):
+            start = entries.count_before(place)
+            stop = entries.count_before(Place(index + 1, 0))
+            for sums in entries.amounts, entries.held:
+                if any(sums[number + 1] != sums[number] for number in range(start, stop)):
+                    return True
+        return False
+
     async def _walk(self, last: str) -> AsyncIterator[tuple[str, _Day]]:
         """Yield the days up to `last`."""
         for number, date in enumerate(self._dates[:], 1):

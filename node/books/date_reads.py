@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
+from bitnexus.consensus.accounts.operations import LockPeriod
 from bitnexus.node.books.booking_dates import (
     DateOrder,
     DateOrders,
@@ -23,11 +24,12 @@ from bitnexus.node.books.booking_dates import (
 )
 from bitnexus.node.books.decision_reads import state_in
 from bitnexus.node.books.read_budget import ENTRY_BYTES, charge
-from bitnexus.node.index.date_messages import ReadPage, ReadTotals
+from bitnexus.node.index.date_messages import ReadOverriddenLock, ReadPage, ReadTotals
+from bitnexus.storage.dates.closings import Closings
 from bitnexus.storage.dates.index import LAST_DAY, day_number, day_text
 from bitnexus.storage.dates.tree import Key, Totals
 from bitnexus.storage.index.recent import Place
-from bitnexus.storage.index.subjects import ACCOUNT
+from bitnexus.storage.index.subjects import ACCOUNT, LOCKS
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -53,6 +55,9 @@ class DateReader:
         self._decisions = decisions
         self._indexer = indexer
         self._orders = DateOrders()
+        self._closings = Closings()
+        self._last_lock = Place(0, 0)
+        """The last lock that a scan has added to `_closings`."""
 
     async def day_sums(
         self,
@@ -121,6 +126,28 @@ class DateReader:
             for (day, block, position), balance, held in page
         ]
 
+    async def overridden_lock(self, name: str, first: str, last: str, index: int) -> Place | None:
+        """Return the place of the `first_lock` of a proof (docs/reference/spec/formats.md).
+
+        `first` and `last` are the inclusive booking dates, or else "" and `LAST_DAY`.
+        """
+        if (state := await self._decisions.state(name, index)) is None:
+            return None
+        days = day_number(first), day_number(last)
+        request = ReadOverriddenLock(index, (name, state.version), *days)
+        while (places := await self.indexed(request, PLACES)) is None:
+            if not await self._scan_locks(index):
+                continue
+            if not (candidates := self._closings.candidates(*days, index)):
+                return None
+            if order := await self._scan(name, index):
+                for day, block, position in candidates:
+                    place = Place(block, position)
+                    if await order.is_changed_after(place, min(day_text(day), last), index):
+                        return place
+                return None
+        return places[0] if places else None
+
     async def _totals(
         self, states: Sequence[AccountState], days: Sequence[str], index: int
     ) -> Sequence[list[Totals] | None]:
@@ -132,6 +159,21 @@ class DateReader:
         """Return the date index's response, or None if the caller must scan instead."""
         result = None if self._indexer is None else await self._indexer.read(request)
         return None if result is None else shape.decode(result)
+
+    async def _scan_locks(self, index: int) -> bool:
+        """Extend the cached closings by one step. Return True if they have reached the block."""
+        count = 0
+        listed = self._decisions.listed(LOCKS, self._last_lock, Place(index + 1, 0))
+        async with aclosing(listed):
+            async for place, recorded in listed:
+                terms = recorded.decision.operation.terms
+                assert isinstance(terms, LockPeriod), "the decision is listed as a lock"
+                if place > self._last_lock:  # a concurrent scan may have added it
+                    self._closings.add((day_number(terms.through or ""), *place))
+                    self._last_lock = place
+                if (count := count + 1) == STEP_ENTRIES:
+                    return False
+        return True
 
     async def _scan(self, name: str, index: int) -> DateOrder | None:
         """Extend an account's cached order by one step. Return it if it has reached the block."""

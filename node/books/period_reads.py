@@ -13,6 +13,7 @@ from bitnexus.node.books.statements import moment_before
 from bitnexus.node.proofs.make import DatedPeriod
 from bitnexus.node.proofs.period_note import Cursor, DatedEntry, PeriodPage
 from bitnexus.node.protocol.input.times import parse_moment
+from bitnexus.storage.dates.index import LAST_DAY
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
@@ -22,12 +23,18 @@ if TYPE_CHECKING:
 
 
 async def dated_period(
-    books: AccountReader, first: str | None, last: str | None, size: int
+    books: AccountReader, query: StatementQuery, first: str | None, last: str | None
 ) -> DatedPeriod:
-    """Return a period with the lock that is in force after `size` blocks."""
-    locks, _ = await books.locks(size - 1, before=None, limit=1, scope=())
+    """Return a period with the lock in force, and any lock after which the period changed."""
+    index = query.size - 1
+    locks, _ = await books.locks(index, before=None, limit=1, scope=())
+    if not locks:
+        return DatedPeriod(first, last)
     lock = next((Place(one.index, one.position) for one in locks if one.through), None)
-    return DatedPeriod(first, last, lock)
+    end = last or LAST_DAY
+    start = end if query.balance_only else first or ""
+    first_lock = await books.dates.overridden_lock(query.account, start, end, index)
+    return DatedPeriod(first, last, lock, first_lock)
 
 
 async def read_period(

@@ -181,7 +181,7 @@ class ProofCalls(HttpCalls):
         on_entry: Callable[[ProvedEntry], object] | None = None,
     ) -> ProvedStatement:
         from bitnexus.node.proofs.anchor import ProofError
-        from bitnexus.node.proofs.shapes import SHORT_FORMAT
+        from bitnexus.node.proofs.shapes import SHORT_FORMATS
         from bitnexus.node.proofs.statements import StatementVerifier
 
         if short and by != "date":
@@ -201,7 +201,7 @@ class ProofCalls(HttpCalls):
         try:
             while True:
                 page = await to_thread(verifier.add, response.content)
-                found = page.account, page.balance_only, page.format == SHORT_FORMAT, *page.period
+                found = page.account, page.balance_only, page.format in SHORT_FORMATS, *page.period
                 if found != wanted or size not in {None, page.size}:
                     detail = "returned the proof of another account or period"
                     raise NotProvedError(f"{response.host} {detail}")

@@ -79,7 +79,17 @@ class ReadReversed(msgspec.Struct, tag=True):
     ids: list[bytes]
 
 
-Read = ReadTotals | ReadDeclines | ReadReversed | ReadPage | ReadHolds | ReadIncoming | ReadMarks
+class ReadOverriddenLock(msgspec.Struct, tag=True):
+    """Return `DateIndex.overridden_lock` in a list, or None if the account is not indexed."""
+
+    index: int
+    account: tuple[str, int]
+    first: int
+    last: int
+
+
+AccountRead = ReadPage | ReadHolds | ReadMarks | ReadOverriddenLock
+Read = ReadTotals | ReadDeclines | ReadReversed | ReadIncoming | AccountRead
 
 
 class Response(msgspec.Struct):

@@ -29,6 +29,8 @@ class Period(msgspec.Struct, frozen=True, array_like=True):
     balance_only: bool
     after: tuple[_Day, _Count, _Count] | None
     next: tuple[_Day, _Count, _Count] | None
+    has_first_lock: bool = False
+    """Version 0.11 ignores this field, so its note without that lock is not counted or compared."""
 
 
 class Subject(msgspec.Struct, frozen=True, array_like=True):

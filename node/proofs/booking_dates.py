@@ -42,6 +42,11 @@ class ProvedLock:
     position: int
     timestamp_us: int
 
+    @property
+    def place(self) -> tuple[int, int]:
+        """The block index and the position, which sort in recording order."""
+        return self.index, self.position
+
 
 class Booked(NamedTuple):
     """An entry that changes the balance or the held amount. The tuples sort in booking order."""
@@ -56,9 +61,15 @@ class Booked(NamedTuple):
 class BookingOrder:
     """Collects the entries of a period, and sums the entries that are booked before it."""
 
-    def __init__(self, period: BookingPeriod, *, balance_only: bool) -> None:
+    def __init__(
+        self, period: BookingPeriod, first_lock: ProvedLock | None, *, balance_only: bool
+    ) -> None:
         self._first = "~" if balance_only else period.from_date or ""
         self._last = period.to_date or _LAST_DAY
+        start = self._last if balance_only else self._first
+        self._first_lock = first_lock if first_lock and start <= first_lock.through else None
+        self.overridden_lock: ProvedLock | None = None
+        """`first_lock`, if it reaches the period and a later entry has a date that it locked."""
         self.lowest = self.highest = self.highest_held = 0
         """The range of the recorded balances, and the highest recorded held amount."""
         self._recorded_held = self._recorded_closing = 0
@@ -89,6 +100,8 @@ class BookingOrder:
         if date > self._last:
             return False
         self._last_place = block.index, position
+        if (lock := self._first_lock) and date <= lock.through and self._last_place > lock.place:
+            self.overridden_lock = lock
         terms = operation.terms
         hold_id = terms.original if isinstance(terms, FollowUp) else operation.id
         if date >= self._first:
@@ -133,9 +146,21 @@ def booking_date(disclosed: Disclosed, timestamp_us: int) -> str | None:
     return day_of(timestamp_us) if terms.date is None else terms.date
 
 
-def check_lock(given: LockBlock, anchor: Anchor) -> ProvedLock:
+def lock_warning(lock: ProvedLock | None, last: str | None, *, is_attested: bool) -> dict[str, str]:
+    """Warn that entries changed a period after `lock`. Only members can attest that it is first."""
+    if lock is None:
+        return {}
+    dates = "The period" if last and last <= lock.through else f"The period up to {lock.through}"
+    when = "on" if is_attested else "no later than"
+    return {
+        "changed_after_lock": f"{dates} was first closed {when} {day_of(lock.timestamp_us)} (UTC). "
+        f"Block {lock.index} locked it, but it was reopened, and later entries changed it. An "
+        "adjustment is a legitimate cause."
+    }
+
+
+def check_lock(field: str, given: LockBlock, anchor: Anchor) -> ProvedLock:
     """Check that a block of the chain has recorded a period lock. Raises ProofError."""
-    field = "booking.lock"
     block = anchor.check_block(field, given)
     disclosed = check_disclosure(f"{field}.decision", given.decision, block)
     through = next((one.through for one in disclosed.results if isinstance(one, PeriodLock)), None)

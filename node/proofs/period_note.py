@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.accounts.results import AccountState
 
 _ORIGIN: Final = "bitnexus-period/"
+_Place = tuple[int, int]
 
 
 class Cursor(NamedTuple):
@@ -100,15 +101,15 @@ def period_text(
     *,
     account: str,
     balance_only: bool,
-    dates: tuple[str | None, str | None, tuple[int, int] | None],
+    dates: tuple[str | None, str | None, _Place | None, _Place | None],
     last_change: int,
 ) -> str:
-    """Return the text of the note. `dates` has both ends of the period, and the lock's place.
+    """Return the text of the note. `dates` has the fields of a `DatedPeriod`.
 
     `last_change` is the index of the last block in `members`. Without it, a holder could omit
     membership changes, and present one signature of three as "1 of 1 members".
     """
-    first, last, lock = dates
+    first, last, lock, first_lock = dates
     rows = "".join(f"{row.version} {row.date} {row.held}\n" for row in summary.rows)
     extremes = summary.lowest, summary.highest, summary.highest_held
     lines = [
@@ -122,5 +123,7 @@ def period_text(
         ("lock", *(lock or (None, None))),
         ("rows", summary.after, summary.next, sha256(rows.encode()).hexdigest()),
     ]
+    if first_lock is not None:
+        lines.append(("first-lock", *first_lock))
     texts = (" ".join("-" if one is None else str(one) for one in line) for line in lines)
     return Head(_ORIGIN + cluster_id.hex(), head.size, head.root).text + "\n".join(texts) + "\n"

@@ -14,13 +14,23 @@ from bitnexus.consensus.block import MAX_TIMESTAMP_US
 from bitnexus.node.protocol.json_types import Hash, Index, Position, Shape, TransactionId
 
 ProofFormat = Literal["bitnexus-proof/1", "bitnexus-proof/2", "bitnexus-proof/3"]
+StatementFormat = Literal[
+    "bitnexus-statement/1",
+    "bitnexus-statement/2",
+    "bitnexus-statement/3",
+    "bitnexus-statement/4",
+    "bitnexus-statement/5",
+]
 DECISION_FORMAT: Final = "bitnexus-decision/1"
 AUTHOR_FORMAT: Final = "bitnexus-decision/2"
 DECISION_FORMATS: Final = (DECISION_FORMAT, AUTHOR_FORMAT)
 STATEMENT_FORMAT: Final = "bitnexus-statement/1"
 DATED_FORMAT: Final = "bitnexus-statement/2"
 SHORT_FORMAT: Final = "bitnexus-statement/3"
-STATEMENT_FORMATS: Final = (STATEMENT_FORMAT, DATED_FORMAT, SHORT_FORMAT)
+CHANGED_DATED_FORMAT: Final = "bitnexus-statement/4"
+CHANGED_SHORT_FORMAT: Final = "bitnexus-statement/5"
+SHORT_FORMATS: Final = (SHORT_FORMAT, CHANGED_SHORT_FORMAT)
+STATEMENT_FORMATS: Final = (STATEMENT_FORMAT, DATED_FORMAT, CHANGED_DATED_FORMAT, *SHORT_FORMATS)
 MAX_PAGE_ENTRIES: Final = 1_000
 CURSOR_PATTERN: Final = r"^[0-9]{4}-[0-9]{2}-[0-9]{2}\.[0-9]{1,18}\.[0-9]{1,9}(?!\n)$"
 DAY_PATTERN: Final = "^[0-9]{4}-[0-9]{2}-[0-9]{2}$"
@@ -153,6 +163,13 @@ class BookingPeriod(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True
     from_date: Day | None
     to_date: Day | None
     lock: LockBlock | None
+    first_lock: (
+        Annotated[
+            LockBlock,
+            Meta(description="The lock that first closed the period, if later entries changed it"),
+        ]
+        | UnsetType
+    ) = UNSET
 
 
 class PeriodRow(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -189,10 +206,11 @@ class StatementPage(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True
     """One page of a statement proof. A proof file holds every page, each on its own line."""
 
     format: Annotated[
-        Literal["bitnexus-statement/1", "bitnexus-statement/2", "bitnexus-statement/3"],
+        StatementFormat,
         Meta(
             description="Version 2 has `booking`, and contains the account's whole history."
-            " Version 3 also has `summary`, and contains only the period"
+            " Version 3 also has `summary`, and contains only the period. Versions 4 and 5 are"
+            " versions 2 and 3 with `booking.first_lock`"
         ),
     ]
     cluster_id: Hash
@@ -208,8 +226,8 @@ class StatementPage(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True
             str,
             Meta(
                 description="A member's signed note that the last entry is the account's newest."
-                " Null in version 3, if another page follows, or if the last entry is later than"
-                " the period"
+                " Null in a short proof, if another page follows, or if the last entry is later"
+                " than the period"
             ),
         ]
         | None
@@ -241,6 +259,15 @@ class Consistency(Shape, frozen=True, kw_only=True):
         Path, Meta(description="The consistency proof (RFC 9162 §2.1.4); empty for equal sizes")
     ]
     head: Annotated[Note, Meta(description="The signed head for `new_size`")]
+
+
+def statement_format(booking: BookingPeriod | UnsetType, *, is_short: bool) -> StatementFormat:
+    """Return the oldest format that has a page's fields, so that older verifiers accept it."""
+    if booking is UNSET:
+        return STATEMENT_FORMAT
+    if booking.first_lock is UNSET:
+        return SHORT_FORMAT if is_short else DATED_FORMAT
+    return CHANGED_SHORT_FORMAT if is_short else CHANGED_DATED_FORMAT
 
 
 def period_of(first_us: int | None, end_us: int | None) -> tuple[int | None, int | None]:

@@ -36,7 +36,11 @@ class ShortPeriod:
     """Follows a period from its opening to its closing balance. Every method raises ProofError."""
 
     def __init__(
-        self, period: BookingPeriod, first: PeriodSummary, lock: ProvedLock | None
+        self,
+        period: BookingPeriod,
+        first: PeriodSummary,
+        lock: ProvedLock | None,
+        first_lock: ProvedLock | None,
     ) -> None:
         self.summary = first
         self.attesters: tuple[Member, ...] = ()
@@ -45,6 +49,7 @@ class ShortPeriod:
         self.dated_range, self.recorded_range = (self._balance, self._balance), (0, 0)
         self.highest_dated_held, self.highest_held = self._held, 0
         self._period, self._lock = period, lock
+        self._first_place = first_lock.place if first_lock else None
         self._rows: deque[PeriodRow] = deque()
         self._last = "", 0
 
@@ -52,7 +57,7 @@ class ShortPeriod:
         """Check a page's note, and that the page directly follows the previous page."""
         summary, lock = page.summary, self._lock
         assert summary is not UNSET
-        place = (lock.index, lock.position) if lock else None
+        place = lock.place if lock else None
         signed = read_note("summary.note", summary.note)
         expected = period_text(
             anchor.cluster_id,
@@ -60,7 +65,7 @@ class ShortPeriod:
             summary,
             account=page.account,
             balance_only=page.balance_only,
-            dates=(self._period.from_date, self._period.to_date, place),
+            dates=(self._period.from_date, self._period.to_date, place, self._first_place),
             last_change=anchor.roster.latest_index,
         )
         if signed.text != expected:

@@ -36,7 +36,7 @@ from bitnexus.node.proofs.anchor import (
     proof_bytes,
     read_note,
 )
-from bitnexus.node.proofs.booking_dates import BookingOrder, booking_date, check_lock
+from bitnexus.node.proofs.booking_dates import BookingOrder, booking_date, check_lock, lock_warning
 from bitnexus.node.proofs.date_warnings import (
     LateEntries,
     balance_warning,
@@ -45,7 +45,7 @@ from bitnexus.node.proofs.date_warnings import (
     transfer_warning,
 )
 from bitnexus.node.proofs.decisions import ProvedBalance, check_disclosure
-from bitnexus.node.proofs.shapes import SHORT_FORMAT, STATEMENT_FORMAT, StatementPage
+from bitnexus.node.proofs.shapes import SHORT_FORMATS, StatementPage, statement_format
 from bitnexus.node.proofs.short_period import ShortPeriod
 from bitnexus.node.proofs.signed_head import newest_text
 
@@ -133,13 +133,14 @@ class ProvedStatement:
     lock: ProvedLock | None = None
     """A lock that the proof contains. Unless `short`, the holder can omit or replace it."""
     locked: bool = False
-    """True if `lock` covers `to_date`, and no entry after it is booked on or before that day."""
+    """True if `lock` covers `to_date`, and no entry after it is booked on or before that day.
+    The period may have changed after an earlier lock, so also check `warnings`."""
     recorded_balance: Decimal | None = None
     """By booking date, the account's actual balance at the head, which counts all dates."""
     warnings: dict[str, str] = dataclass_field(default_factory=dict)
-    """Messages by code: `balance_never_held`, `amount_never_reserved`, `future_period`,
-    `future_transfer` and `recorded_late`. Show them with the balances, because senders choose the
-    booking dates."""
+    """Messages by code: `changed_after_lock`, `balance_never_held`, `amount_never_reserved`,
+    `future_period`, `future_transfer` and `recorded_late`. Show them with the balances, because
+    senders choose the booking dates."""
     short: bool = False
     """True if only the entries are proved. `attesters` then vouch for the balances, the held
     amounts, the lock in force, and that no entry is missing."""
@@ -203,11 +204,12 @@ class StatementVerifier:
         self._order: BookingOrder | None = None
         self._late: LateEntries | None = None
         self._lock: ProvedLock | None = None
+        self._first_lock: ProvedLock | None = None
 
     def add(self, raw: bytes) -> StatementPage:
         """Verify the next page, and return it. Raises ProofError."""
         page = decode_proof(raw, StatementPage)
-        if not page.blocks and page.format != SHORT_FORMAT:
+        if not page.blocks and page.format not in SHORT_FORMATS:
             raise ProofError("$", "malformed proof: `blocks` is empty")
         # All pages have the same head, but only the first page's node may have its cosignatures.
         anchor = check_anchor(
@@ -286,7 +288,8 @@ class StatementVerifier:
         assert page.booking is not UNSET
         first, last, last_us = page.booking.from_date, page.booking.to_date, summary.timestamp_us
         unit = summary.currency, summary.decimals
-        warnings = balance_warning(short.dated_range, short.recorded_range, *unit)
+        warnings = lock_warning(self._first_lock, last, is_attested=True)
+        warnings |= balance_warning(short.dated_range, short.recorded_range, *unit)
         warnings |= held_warning(short.highest_dated_held, short.highest_held, *unit)
         warnings |= period_warning(last or first, last_us)
         members = (*anchor.roster.latest.members, *short.attesters)
@@ -333,12 +336,16 @@ class StatementVerifier:
         has_times = page.from_us is not None or page.to_us is not None
         if has_times or (first is not None and (page.balance_only or first > (last or first))):
             raise ProofError("booking", "the period is invalid")
-        self._lock = None if lock is None else check_lock(lock, anchor)
+        self._lock = None if lock is None else check_lock("booking.lock", lock, anchor)
+        if page.booking.first_lock is not UNSET:
+            self._first_lock = check_lock("booking.first_lock", page.booking.first_lock, anchor)
         self._late = LateEntries(first, last, balance_only=page.balance_only)
         if page.summary is UNSET:
-            self._order = BookingOrder(page.booking, balance_only=page.balance_only)
+            self._order = BookingOrder(
+                page.booking, self._first_lock, balance_only=page.balance_only
+            )
         else:
-            self._short = ShortPeriod(page.booking, page.summary, self._lock)
+            self._short = ShortPeriod(page.booking, page.summary, self._lock, self._first_lock)
 
     def _in_booking_order(
         self, proved: ProvedStatement, page: StatementPage, newest: AccountState
@@ -348,7 +355,9 @@ class StatementVerifier:
         assert page.booking is not UNSET
         dated, recorded = self._order.states(newest), (self._order.lowest, self._order.highest)
         unit = newest.currency, newest.decimals
-        warnings = balance_warning([one.balance for one in dated], recorded, *unit)
+        overridden = self._order.overridden_lock
+        warnings = lock_warning(overridden, page.booking.to_date, is_attested=False)
+        warnings |= balance_warning([one.balance for one in dated], recorded, *unit)
         warnings |= held_warning(max(one.held for one in dated), self._order.highest_held, *unit)
         warnings |= period_warning(page.booking.to_date or page.booking.from_date, self._last_us)
         opening, *states, closing = map(ProvedBalance.of, dated)
@@ -471,10 +480,11 @@ class StatementVerifier:
 def _check_fields(page: StatementPage) -> None:
     if page.from_us is not None and (page.balance_only or page.from_us > _end_us(page)):
         raise ProofError("from_us", "is after the end of the period, or in a balance proof")
+    is_short = page.format in SHORT_FORMATS
     if (
-        (page.format == STATEMENT_FORMAT) != (page.booking is UNSET)
-        or (page.format == SHORT_FORMAT) == (page.summary is UNSET)
-        or (page.format == SHORT_FORMAT and page.newest is not None)
+        page.format != statement_format(page.booking, is_short=is_short)
+        or is_short == (page.summary is UNSET)
+        or (is_short and page.newest is not None)
     ):
         raise ProofError("format", "does not match the fields `booking`, `summary` and `newest`")
 

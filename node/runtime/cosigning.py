@@ -166,8 +166,7 @@ class Cosigner:
                 found.causes[voter] = "not connected"
                 if self._send(voter, Channel.CONTROL, request):
                     found.asked_s[voter] = began_s
-                    version = "0.5" if subject.period else "0.3"
-                    found.causes[voter] = f"no response, or a version before {version}"
+                    found.causes[voter] = f"no response, or {_unable_versions(subject)}"
         with suppress(TimeoutError):
             while found.asked_s:
                 wait_s = GRACE_S if quorum.is_met(found.signatures.keys()) else REPLY_S
@@ -230,8 +229,14 @@ class Cosigner:
     async def _period_note(self, account: str, size: int, period: Period) -> str:
         first, last = (day.isoformat() if day else None for day in (period.first, period.last))
         after, end = (one and Cursor(*one) for one in (period.after, period.next))
-        dates = await dated_period(self._books, first, last, size)
-        query = StatementQuery(account, size, None, balance_only=period.balance_only, dates=dates)
+        query = StatementQuery(account, size, None, balance_only=period.balance_only)
+        dates = await dated_period(self._books, query, first, last)
+        if dates.first_lock is not None and not period.has_first_lock:
+            raise UnprovenError(
+                "the period changed after it was closed, but the proof omits that warning."
+                " Request the proof from a node that is newer than 0.11"
+            )
+        query = query._replace(dates=dates)
         page = await read_period(self._books, query, after, MAX_PAGE_ENTRIES)
         if page is None:
             raise UnprovenError("the account does not exist")
@@ -252,4 +257,13 @@ def _subject_of(page: StatementPage) -> Subject:
     days, cursors = (page.booking.from_date, page.booking.to_date), (page.summary.after, page.next)
     first, last = (dt.date.fromisoformat(day) if day else None for day in days)
     after, end = (Cursor.parse(text) if text else None for text in cursors)
-    return Subject(page.size, page.account, Period(first, last, page.balance_only, after, end))
+    has_first_lock = page.booking.first_lock is not msgspec.UNSET
+    period = Period(first, last, page.balance_only, after, end, has_first_lock)
+    return Subject(page.size, page.account, period)
+
+
+def _unable_versions(subject: Subject) -> str:
+    """Describe the versions that cannot sign a subject."""
+    if subject.period is None:
+        return "a version before 0.3"
+    return "version 0.11 or earlier" if subject.period.has_first_lock else "a version before 0.5"

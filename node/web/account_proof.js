@@ -9,7 +9,7 @@ import { toFields, toJson, toPlain } from "./msgpack.js";
 import { isIncluded, isSigned, leafOf, sha256 } from "./proof_crypto.js";
 import { checkProof, describeBlock, describeHead, inSteps, namesOf, parseHead, readBlock, verifyAnchor, verifySigner } from "./proof.js";
 import { AUTHOR, LEAF, RESULT, asBoolean, asMicros, decode, decodeOperation, describeOperation, orNull, when } from "./decision_parts.js";
-import { BookingOrder, bookingDate, isDay } from "./booking_dates.js";
+import { BookingOrder, bookingDate, isDay, lockWarning } from "./booking_dates.js";
 import { LateEntries, balanceWarning, decisionWarnings, heldWarning, larger, periodWarning, transferWarning } from "./date_warnings.js";
 import { SUMMARY, ShortPeriod } from "./short_period.js";
 
@@ -19,7 +19,10 @@ const DECISION_FORMATS = ["bitnexus-decision/1", AUTHOR_FORMAT];
 const STATEMENT_FORMAT = "bitnexus-statement/1";
 const DATED_FORMAT = "bitnexus-statement/2";
 const SHORT_FORMAT = "bitnexus-statement/3";
-const STATEMENT_FORMATS = [STATEMENT_FORMAT, DATED_FORMAT, SHORT_FORMAT];
+const CHANGED_DATED_FORMAT = "bitnexus-statement/4";
+const CHANGED_SHORT_FORMAT = "bitnexus-statement/5";
+const SHORT_FORMATS = [SHORT_FORMAT, CHANGED_SHORT_FORMAT];
+const STATEMENT_FORMATS = [STATEMENT_FORMAT, DATED_FORMAT, CHANGED_DATED_FORMAT, ...SHORT_FORMATS];
 const SALT_BYTES = 16;
 /** Matches a result of type 1 or 3 in hex: the salt, the array's header and the type. */
 const ACCOUNT_RESULT = /^.{32}9.0[13]/;
@@ -109,7 +112,7 @@ export async function checkStatement(given, clusterId, { policy } = {}) {
     });
     const statement = new Statement(first, policy);
     await statement.enter(step, first, clusterId);
-    const isShort = first.format === SHORT_FORMAT;
+    const isShort = SHORT_FORMATS.includes(first.format);
     await step(`Each entry is in the chain and ${isShort ? "matches the signed note" : "follows the previous entry"}`, async () => {
       await statement.add(first);
       for (const line of rest) {
@@ -124,7 +127,7 @@ export async function checkStatement(given, clusterId, { policy } = {}) {
       ? step("Members attest the balances", () => statement.finishShort())
       : step("No later entry is missing", () => statement.finish()));
     const title = isShort ? "Members attest which lock is in force" : "The period is computed from the account's whole history";
-    if (described.by === "date") await step(title, () => [lockText(described)]);
+    if (described.by === "date") await step(title, () => [lockText(described, warnings)]);
     return { summary: summaryOf(described), warnings, statement: described, head: { ...describeHead(statement.head), signer: statement.signer } };
   });
 }
@@ -151,7 +154,13 @@ export function disclosureOf(given) {
 
 function readPage(line) {
   const page = readProof(line, PAGE);
-  return page.blocks.length > 0 || page.format === SHORT_FORMAT ? page : fail("$", "Invalid proof: a page has no blocks.");
+  return page.blocks.length > 0 || SHORT_FORMATS.includes(page.format) ? page : fail("$", "Invalid proof: a page has no blocks.");
+}
+
+function statementFormat(booking, isShort) {
+  if (!booking) return STATEMENT_FORMAT;
+  if (!booking.first_lock) return isShort ? SHORT_FORMAT : DATED_FORMAT;
+  return isShort ? CHANGED_SHORT_FORMAT : CHANGED_DATED_FORMAT;
 }
 
 function summaryOf({ by, balance_only: isBalance }) {
@@ -159,9 +168,11 @@ function summaryOf({ by, balance_only: isBalance }) {
   return "The proof is valid: this statement is complete through the time shown";
 }
 
-const lockText = ({ lock, locked }) => (locked
-  ? `The period was closed: block ${lock.index} locked the dates through ${lock.through}. It can change only if that lock is lifted.`
-  : "The period can still change: the proof shows no lock that covers it.");
+function lockText({ lock, locked, short }, warnings) {
+  if (!locked) return "The period can still change: the proof shows no lock that covers it.";
+  const text = `The period was closed: block ${lock.index} locked the dates through ${lock.through}. It can change only if that lock is lifted.`;
+  return short || warnings.changed_after_lock ? text : `${text} The proof does not show whether the period changed after an earlier lock.`;
+}
 
 /** Serialize a field of a page with sorted keys, for comparison. */
 const textOf = (value) => JSON.stringify(value, (_, one) => (typeof one === "bigint" ? String(one) : one?.constructor === Object ? Object.keys(one).sort().map((name) => one[name]) : one));
@@ -175,7 +186,7 @@ class Statement {
     this.start = first.balance_only ? this.end + 1n : first.from_us ?? 0n;
     this.entries = [];
     this.lastDate = "";
-    this.head = this.previous = this.opening = this.through = this.attestedBy = this.noteTime = this.order = this.short = this.late = this.lock = null;
+    this.head = this.previous = this.opening = this.through = this.attestedBy = this.noteTime = this.order = this.short = this.late = this.lock = this.firstLock = null;
   }
 
   /** Verify a page's head and members, and that the page belongs to the same statement as the previous page. */
@@ -191,8 +202,8 @@ class Statement {
 
   async add(page) {
     if (page.from_us !== null && (page.balance_only || page.from_us > this.end)) fail("from_us", "The start of the period is invalid.");
-    const isShort = page.format === SHORT_FORMAT;
-    if ((page.format === STATEMENT_FORMAT) === ("booking" in page) || isShort !== ("summary" in page) || (isShort && page.newest !== null)) {
+    const isShort = SHORT_FORMATS.includes(page.format);
+    if (page.format !== statementFormat(page.booking, isShort) || isShort !== ("summary" in page) || (isShort && page.newest !== null)) {
       fail("format", "The format does not match the fields booking, summary and newest.");
     }
     if (page === this.first && page.booking) await this.startBooking(page);
@@ -223,20 +234,21 @@ class Statement {
 
   /** Check the period of a proof by booking date, and that a block of the chain has recorded its lock. */
   async startBooking(page) {
-    const { from_date: first, to_date: last, lock } = page.booking;
+    const { from_date: first, to_date: last, lock, first_lock: firstLock } = page.booking;
     const hasTimes = page.from_us !== null || page.to_us !== null;
     if (hasTimes || (first !== null && (page.balance_only || first > (last ?? first)))) fail("booking", "The period is invalid.");
-    if (lock !== null) await this.readLock(page, lock);
+    if (lock !== null) this.lock = await this.readLock("booking.lock", lock, page);
+    if (firstLock) this.firstLock = await this.readLock("booking.first_lock", firstLock, page);
     this.late = new LateEntries(page.booking, page.balance_only);
-    if (page.summary) this.short = new ShortPeriod(page, this.lock);
-    else this.order = new BookingOrder(page.booking, page.balance_only);
+    if (page.summary) this.short = new ShortPeriod(page, this.lock, this.firstLock);
+    else this.order = new BookingOrder(page.booking, this.firstLock, page.balance_only);
   }
 
-  async readLock(page, lock) {
-    const [, block] = await readBlock("booking.lock", lock, page, this.head, this.roster);
-    const { verdict, lockedThrough: through } = await readDisclosure("booking.lock.decision", lock.decision, block);
-    if (verdict !== "accepted" || !isDay(through)) fail("booking.lock", "The proof's lock is not an accepted period lock.");
-    this.lock = { through, index: block.index, position: lock.decision.position, timestamp: block.timestamp };
+  async readLock(field, lock, page) {
+    const [, block] = await readBlock(field, lock, page, this.head, this.roster);
+    const { verdict, lockedThrough: through } = await readDisclosure(`${field}.decision`, lock.decision, block);
+    if (verdict !== "accepted" || !isDay(through)) fail(field, "The proof's lock is not an accepted period lock.");
+    return { through, index: block.index, position: lock.decision.position, timestamp: block.timestamp };
   }
 
   /** Check that an entry directly follows the previous entry. */
@@ -341,6 +353,7 @@ class Statement {
       lock: describeLock(lock),
       locked: lock !== null && to !== null && to <= lock.through,
       warnings: {
+        ...lockWarning(this.firstLock, to, { isAttested: true }),
         ...balanceWarning(short.datedRange, short.recordedRange, show),
         ...heldWarning(short.highestDatedHeld, short.highestHeld, show),
         ...periodWarning(to ?? from, time),
@@ -366,6 +379,7 @@ class Statement {
       recorded_balance: formatUnits(balance, decimals),
       recorded_closing_balance: atEnd === null ? null : formatUnits(atEnd, decimals),
       warnings: {
+        ...lockWarning(this.order.overriddenLock, booking.to_date, { isAttested: false }),
         ...balanceWarning(dated, this.order.recordedRange, show),
         ...heldWarning(entries.map(({ state }) => state.held).reduce(larger, states.opening.held), this.order.highestHeld, show),
         ...periodWarning(booking.to_date ?? booking.from_date, this.noteTime),
@@ -531,7 +545,8 @@ const DECISION = {
   block: (value, place) => readShape(value, SEALED, place),
 };
 const LOCK = { ...SEALED, decision: DECISION.decision };
-const BOOKING = { from_date: orNull(when(isDay)), to_date: orNull(when(isDay)), lock: orNull((value, place) => readShape(value, LOCK, place)) };
+const asLock = (value, place) => readShape(value, LOCK, place);
+const BOOKING = { from_date: orNull(when(isDay)), to_date: orNull(when(isDay)), lock: orNull(asLock), first_lock: asLock };
 const PAGE = {
   format: when((value) => STATEMENT_FORMATS.includes(value)),
   ...ANCHOR,

@@ -7,15 +7,19 @@ const LAST_DAY = "9999-99-99";
 
 const isDay = (text) => typeof text === "string" && /^[0-9]{4}-[0-9]{2}-[0-9]{2}$/.test(text);
 const atLeastZero = (units) => (units < 0n ? 0n : units);
+const isBefore = (place, other) => place.index < other.index || (place.index === other.index && place.position < other.position);
 
 /** Return the booking date of a disclosed transfer or follow-up, and otherwise null. */
 const bookingDate = ({ operation, timestamp }) => (operation && "date" in operation.terms ? operation.terms.date ?? dayOf(timestamp) : null);
 
 /** Collects the entries of a period, and sums the entries that are booked before it. */
 class BookingOrder {
-  constructor({ from_date: first, to_date: last }, isBalanceOnly) {
+  constructor({ from_date: first, to_date: last }, firstLock, isBalanceOnly) {
     this.first = isBalanceOnly ? "~" : first ?? "";
     this.last = last ?? LAST_DAY;
+    this.firstLock = firstLock && (isBalanceOnly ? this.last : this.first) <= firstLock.through ? firstLock : null;
+    /** `firstLock`, if it reaches the period and a later entry has a date that it locked. */
+    this.overriddenLock = null;
     this.recordedHeld = this.recordedClosing = this.highestHeld = this.openingBalance = 0n;
     this.openingHolds = new Map();
     this.within = [];
@@ -36,6 +40,7 @@ class BookingOrder {
     if (!isDay(date)) fail(field, `Version ${state.version} does not disclose its booking date.`);
     if (date > this.last) return;
     this.lastPlace = entry;
+    if (this.firstLock && date <= this.firstLock.through && isBefore(this.firstLock, entry)) this.overriddenLock = this.firstLock;
     const hold = operation.terms.original ?? operation.id;
     if (date >= this.first) this.within.push({ date, hold, change, entry });
     else {
@@ -71,9 +76,16 @@ class BookingOrder {
 
   /** Return true if the lock covers the period, and no later entry has changed the period. */
   isLockedBy(lock) {
-    const { index, position } = this.lastPlace;
-    return lock !== null && this.last <= lock.through && (index < lock.index || (index === lock.index && position < lock.position));
+    return lock !== null && this.last <= lock.through && isBefore(this.lastPlace, lock);
   }
 }
 
-export { BookingOrder, bookingDate, isDay };
+/** Warn that entries changed a period after `lock`. Only members can attest that it is the first lock. */
+function lockWarning(lock, last, { isAttested }) {
+  if (lock === null) return {};
+  const dates = last !== null && last <= lock.through ? "The period" : `The period up to ${lock.through}`;
+  const closed = `${dates} was first closed ${isAttested ? "on" : "no later than"} ${dayOf(lock.timestamp)} (UTC).`;
+  return { changed_after_lock: `${closed} Block ${lock.index} locked it, but it was reopened, and later entries changed it. An adjustment is a legitimate cause.` };
+}
+
+export { BookingOrder, bookingDate, isDay, lockWarning };

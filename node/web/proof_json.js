@@ -68,7 +68,7 @@ function readString(text) {
   }
 }
 
-/** Read an object with exactly the keys of `shape`, of which only `approval`, `author`, `booking` and `summary` are optional. Each value of `shape` is a parser that returns undefined for invalid input. */
+/** Read an object with exactly the keys of `shape`, of which only `approval`, `author`, `booking`, `first_lock` and `summary` are optional. Each value of `shape` is a parser that returns undefined for invalid input. */
 function readShape(entries, shape, place) {
   if (!(entries instanceof Entries)) fail("$", `Invalid proof: ${place} is not an object.`);
   const read = {};
@@ -77,7 +77,7 @@ function readShape(entries, shape, place) {
     const known = Object.hasOwn(shape, name) ? shape[name](value, `${place}.${name}`) : undefined;
     read[name] = known === undefined ? fail("$", `Invalid proof: ${place}.${name} does not conform to the format.`) : known;
   }
-  const missing = Object.keys(shape).find((name) => !Object.hasOwn(read, name) && !["approval", "author", "booking", "summary"].includes(name));
+  const missing = Object.keys(shape).find((name) => !Object.hasOwn(read, name) && !["approval", "author", "booking", "first_lock", "summary"].includes(name));
   return missing === undefined ? read : fail("$", `Invalid proof: ${place}.${missing} is missing.`);
 }
 

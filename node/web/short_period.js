@@ -22,8 +22,8 @@ const SUMMARY = {
 
 /** Follows a period from its opening to its closing balance. */
 class ShortPeriod {
-  constructor({ booking, summary }, lock) {
-    Object.assign(this, { booking, summary, lock, balance: summary.opening_balance, held: summary.opening_held });
+  constructor({ booking, summary }, lock, firstLock) {
+    Object.assign(this, { booking, summary, lock, firstLock, balance: summary.opening_balance, held: summary.opening_held });
     /** The signers of the note that has the fewest signatures. */
     this.attesters = null;
     this.datedRange = [this.balance];
@@ -37,7 +37,7 @@ class ShortPeriod {
   async startPage(page, head, roster) {
     const { summary } = page;
     const note = parseHead(summary.note, "summary.note");
-    if (note.text !== await periodText(page, head, this.lock, roster)) fail("summary.note", "The signed note does not match the proof's members, period, lock or figures.");
+    if (note.text !== await periodText(page, head, this, roster)) fail("summary.note", "The signed note does not match the proof's members, period, lock or figures.");
     const signers = await namesOf(note, roster, "summary.note");
     const follows = summary.after !== null && summary.after === this.summary.next;
     if (!(this.attesters ? follows : summary.after === null)) fail("summary.after", "A page is missing, repeated or out of order.");
@@ -75,7 +75,7 @@ class ShortPeriod {
   }
 }
 
-async function periodText({ cluster_id: id, account, balance_only: isBalance, booking, summary }, head, lock, roster) {
+async function periodText({ cluster_id: id, account, balance_only: isBalance, booking, summary }, head, { lock, firstLock }, roster) {
   const rows = summary.rows.map(({ version, date, held }) => `${version} ${date} ${held}\n`).join("");
   const [, size, root] = head.text.split("\n");
   return [
@@ -89,6 +89,7 @@ async function periodText({ cluster_id: id, account, balance_only: isBalance, bo
     ["recorded", summary.recorded_balance, summary.lowest, summary.highest, summary.highest_held],
     ["lock", lock?.index, lock?.position],
     ["rows", summary.after, summary.next, toHex(await sha256(encode(rows)))],
+    ...(firstLock ? [["first-lock", firstLock.index, firstLock.position]] : []),
   ].map((line) => `${line.map((one) => one ?? "-").join(" ")}\n`).join("");
 }
 

@@ -174,9 +174,9 @@ def format_3_changes(transfer, state):
     return [*(("0.4", one) for one in terms), *(("1", one) for one in results)]
 
 
-def python_verdict(text):
+def python_verdict(text, cluster_id=BANK.cluster_id):
     try:
-        return _statement(text) if "bitnexus-statement/" in text else _decision(text)
+        return _statement(text, cluster_id) if "bitnexus-statement/" in text else _decision(text)
     except ProofError as error:
         return {"field": error.field}
 
@@ -223,8 +223,8 @@ def _decision(text):
     }
 
 
-def _statement(text):
-    proved = verify_statement(text, cluster_id=BANK.cluster_id)
+def _statement(text, cluster_id):
+    proved = verify_statement(text, cluster_id=cluster_id)
     at_end = proved.recorded_closing_balance
     return {
         "account": proved.account,

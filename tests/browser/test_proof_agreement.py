@@ -8,6 +8,7 @@ from tests.browser.account_cases import account_cases, javascript_verdict, pytho
 from tests.browser.proof_cases import Chain, all_cases, encode, recovery_cases
 from tests.browser.verifiers import in_chromium, in_node
 from tests.node.proofs.policy_cases import policy_cases
+from tests.node.proofs.reopenings import generated_documents
 from tests.node.proofs.short_cases import short
 from tests.node.proofs.tampering import BANK, DATED, NOVEMBER
 
@@ -98,6 +99,16 @@ def test_decisions_and_statements_get_the_same_verdicts_as_in_python(check):
     results = check("checkFile", [[text, BANK.cluster_id.hex()] for text in cases.values()])
     expected = {name: python_verdict(text) for name, text in cases.items()}
     assert expected == dict(zip(cases, map(javascript_verdict, results), strict=True))
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 6))]
+)
+def test_reopened_periods_get_the_same_verdicts_as_in_python(check, seed):
+    cluster_id, texts = generated_documents(seed)
+    results = check("checkFile", [[text, cluster_id] for text in texts])
+    expected = [python_verdict(text, cluster_id) for text in texts]
+    assert expected == list(map(javascript_verdict, results))
 
 
 def test_a_decline_passes_only_with_an_opt_in(check):

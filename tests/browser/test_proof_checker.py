@@ -12,7 +12,7 @@ from tests.node.proofs.authors_bank import AUTHORS, tampered_proofs
 from tests.node.proofs.bank import lines
 from tests.node.proofs.payments_bank import by_date
 from tests.node.proofs.policy_cases import INVALID_POLICIES, policy_cases
-from tests.node.proofs.short_cases import short
+from tests.node.proofs.short_cases import reopened_vectors, short
 from tests.node.proofs.tampering import (
     BACKDATED,
     BANK,
@@ -275,6 +275,20 @@ def test_month_that_was_recorded_later_is_not_green(checker, prove):
     at_end = "not show the recorded balance" if prove is short else "recorded balance was 0.00 EUR"
     expect(checker.locator(".verdict")).to_contain_text(f"{at_end} at the end of 2025-11-30")
     assert (prove is short) == ("may be backdated" in checker.locator(".verdict").inner_text())
+
+
+@pytest.mark.parametrize("kind", ["whole", "short"])
+def test_month_that_changed_after_its_lock_is_not_green(checker, kind):
+    give(checker, lines(reopened_vectors()[kind]), DATED.cluster_id.hex())
+    expect(heading(checker, "its period changed after it was closed")).to_be_visible()
+    expect(checker.locator(".verdict.warn")).to_contain_text(
+        "Block 5 locked it, but it was reopened"
+    )
+
+
+def test_whole_history_without_the_warning_claims_only_its_own_lock(checker):
+    give(checker, lines(by_date(DATED, *NOVEMBER, lock="lock", size=6)), DATED.cluster_id.hex())
+    expect(checker.locator(".verdict")).to_contain_text("not show whether the period changed after")
 
 
 def test_checker_shows_the_author_and_rejects_a_forged_name(checker):

@@ -6,11 +6,12 @@ import re
 import pytest
 import pytest_asyncio
 
-from bitnexus import Policy, ProofError, verify_payment
+from bitnexus import Policy, ProofError, verify_payment, verify_statement
 from tests.node.books_stage import served_books
 from tests.node.payment_books import misdated_days
 from tests.node.proofs.capture_cases import CAPTURES, generated_claims
 from tests.node.proofs.payment_cases import CAPTURE, CASES, HOLD, PAID
+from tests.node.proofs.reopenings import generated_documents
 from tests.node.proofs.tampering import PAYMENTS, SHOP, SIGNED
 from tests.node.proofs.witness_cases import witness_cases
 from tests.programs import require_npm_packages
@@ -38,6 +39,16 @@ import { verifyStatement } from "bitnexus-ledger-client";
 for (const [document, cluster_id] of JSON.parse(readFileSync(process.argv[1]))) {
   console.log((await verifyStatement(document, { cluster_id })).recorded_closing_balance ?? "None");
 }
+"""
+WARNINGS = """
+import { readFileSync } from "node:fs";
+import { verifyStatement } from "bitnexus-ledger-client";
+const [cluster_id, documents] = JSON.parse(readFileSync(process.argv[1]));
+const verdicts = documents.map((document) => verifyStatement(document, { cluster_id }).then(
+  ({ locked, warnings }) => [locked, warnings],
+  (error) => error.field,
+));
+console.log(JSON.stringify(await Promise.all(verdicts)));
 """
 
 
@@ -95,6 +106,21 @@ async def test_recorded_closing_balances_are_those_of_python(built, memory_ledge
     file.write_text(json.dumps([[one.document.decode(), one.cluster_id.hex()] for one in proofs]))
     output = await run("node", "--input-type=module", "--eval", RECORDED_BALANCES, file, cwd=built)
     assert [str(one.recorded_closing_balance) for one in proofs] == output.split()
+
+
+async def test_warnings_about_reopened_periods_are_those_of_python(built, tmp_path):
+    def verdict(text):
+        try:
+            proved = verify_statement(text)
+        except ProofError as error:
+            return error.field
+        return [proved.locked, proved.warnings]
+
+    cluster_id, texts = generated_documents(1)
+    file = tmp_path / "proofs.json"
+    file.write_text(json.dumps([cluster_id, texts]))
+    output = await run("node", "--input-type=module", "--eval", WARNINGS, file, cwd=built)
+    assert list(map(verdict, texts)) == json.loads(output)
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -167,7 +167,7 @@ async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
     wanted = StatementQuery(name, head.size, request.client.users, from_us, to_us, balance_only)
     async with slot(api.scans if is_short else api.pages, request, query.integer("timeout_ms")):
         if days is not None:
-            dates = await dated_period(api.node.books, *days, head.size)
+            dates = await dated_period(api.node.books, wanted, *days)
             wanted = wanted._replace(from_us=None, to_us=None, dates=dates)
         page = await (_short_page if is_short else _consecutive_page)(api.node, request, wanted)
     if page is None:

@@ -158,10 +158,14 @@ def backdated_bank():
     return bank
 
 
-def by_date(bank, first, last, *, lock=None, **query):
-    """Return the pages of Ada's proof by booking date, with the named decision as its lock."""
-    receipt = lock and bank.receipt(lock)
-    dates = DatedPeriod(first, last, receipt and Place(receipt.index, receipt.position))
+def place_of(bank, name):
+    receipt = name and bank.receipt(name)
+    return receipt and Place(receipt.index, receipt.position)
+
+
+def by_date(bank, first, last, *, lock=None, first_lock=None, **query):
+    """Return the pages of Ada's proof by booking date, with the named decisions as its locks."""
+    dates = DatedPeriod(first, last, place_of(bank, lock), place_of(bank, first_lock))
     return bank.statement("ada", dates=dates, **query)
 
 

@@ -1,6 +1,7 @@
 """Short proofs of the deterministic chains: honest, edited by a holder, and signed by a liar.
 
-`python -m tests.node.proofs.short_cases` prints the content of `tests/vectors/short.json`.
+`python -m tests.node.proofs.short_cases` prints the content of `tests/vectors/short.json`. With the
+argument `reopened`, it prints `tests/vectors/reopened.json`.
 """
 
 import json
@@ -13,10 +14,10 @@ import msgspec
 from bitnexus import verify_statement
 from bitnexus.node.proofs.make import DatedPeriod, StatementQuery
 from bitnexus.node.proofs.period_note import Cursor, DatedEntry, PeriodPage
-from bitnexus.storage.index.recent import Place
+from bitnexus.node.protocol.input.operations import lock_operation
 from tests.browser.proof_cases import Chain, member
 from tests.node.proofs.bank import lines, run
-from tests.node.proofs.payments_bank import by_date, dated_bank, reserving_bank
+from tests.node.proofs.payments_bank import by_date, dated_bank, place_of, reserving_bank
 from tests.node.proofs.tampering import DATED, INFLATED, NOVEMBER, edited
 
 RESERVING = reserving_bank()
@@ -51,9 +52,9 @@ def true_period(bank, first, last, **query):
 
 def short(bank, first, last, *, lock=None, limit=100, by="node2", lie=(), **query):
     """Return the pages of Ada's short proof. The signer replaces the figures that are in `lie`."""
+    first_lock = query.pop("first_lock", None)
     period = replace(true_period(bank, first, last, **query), **dict(lie))
-    receipt = lock and bank.receipt(lock)
-    dates = DatedPeriod(first, last, receipt and Place(receipt.index, receipt.position))
+    dates = DatedPeriod(first, last, place_of(bank, lock), place_of(bank, first_lock))
     query = {"size": len(bank.blocks), "scope": None} | query
     wanted, parts = StatementQuery("ada", dates=dates, **query), []
     while len(period.entries) > limit:
@@ -75,6 +76,13 @@ def vectors():
         "statement": short(DATED, *NOVEMBER, lock="lock", size=6, limit=2),
         "balance": short(INFLATED, None, NOVEMBER[1], lock="lock", balance_only=True),
     }
+
+
+def reopened_vectors():
+    bank = dated_bank()
+    bank.decide(relock=lock_operation("2025-11-30", key="relock"))
+    locks = {"lock": "relock", "first_lock": "lock"}
+    return {"whole": by_date(bank, *NOVEMBER, **locks), "short": short(bank, *NOVEMBER, **locks)}
 
 
 def honest_short_proofs():
@@ -133,4 +141,5 @@ def tampered_short_proofs():
 
 
 if __name__ == "__main__":
-    sys.stdout.write(json.dumps(vectors(), indent=1, ensure_ascii=False) + "\n")
+    content = reopened_vectors() if sys.argv[1:] == ["reopened"] else vectors()
+    sys.stdout.write(json.dumps(content, indent=1, ensure_ascii=False) + "\n")

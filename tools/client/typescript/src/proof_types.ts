@@ -109,7 +109,7 @@ interface Proved {
   document: string;
   cluster_id: string;
   head: ProvedHead;
-  /** Messages by code, about booking dates that can mislead. */
+  /** Messages by code, about booking dates that can mislead, or a period that changed after it was closed. */
   warnings: Record<string, string>;
 }
 
