@@ -6,6 +6,7 @@ Workers share no state, so the results do not depend on how the seeds are distri
 from __future__ import annotations
 
 import os
+import signal
 import time
 from collections import Counter
 from dataclasses import dataclass, field, replace
@@ -123,7 +124,9 @@ def _results(
     if len(first_jobs) <= 1:
         yield from map(_timed, chain(first_jobs, jobs))
         return
-    with get_context("spawn").Pool(len(first_jobs)) as pool:
+    # Ctrl-C reaches the workers too, but only this process reports it.
+    ignored = (signal.SIGINT, signal.SIG_IGN)
+    with get_context("spawn").Pool(len(first_jobs), signal.signal, ignored) as pool:
         yield from pool.imap(_timed, chain(first_jobs, jobs))
 
 

@@ -267,3 +267,18 @@ def test_member_that_missed_the_addition_of_its_leader():
     network.run(SECOND_US)
     assert member_id("d") == network["c"].leader
     assert network["d"].log.commit_index == network["c"].log.commit_index
+
+
+def test_a_member_does_not_fetch_from_a_peer_that_its_chain_does_not_name():
+    network = led_network()
+    network.crash("c")
+    network.change("a", ADD, "d")
+    network.join("d")
+    assert network.run(2 * SECOND_US, lambda: "d" in voters(network, "d"))
+    network.crash("a")
+    network.crash("b")
+    network.start("c")
+    assert network["d"].log.commit_index > network["c"].log.commit_index
+    assert not network.poll_peers("c")
+    network.start("b")
+    assert network.poll_peers("c")

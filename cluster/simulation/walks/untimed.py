@@ -10,14 +10,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.simulation.faults import SimulatedFault
+from bitnexus.cluster.simulation.walks.chains import member_id
 from bitnexus.cluster.simulation.walks.walk import Walk
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 _MAX_IN_FLIGHT: Final = 40
+_MAX_ROUNDS: Final = 8
 _SAVES_PER_ROUND: Final = 0.8
-"""The probability that a member's save finishes in one round of `exchange`."""
+"""The probability that a member's save finishes in one round."""
 
 
 class UntimedWalk(Walk):
@@ -32,6 +34,7 @@ class UntimedWalk(Walk):
             self.finish_save: random.choice((4, 12)),
             self.tick: random.choice((2, 5, 10)),
             self.campaign: random.choice((1, 2, 4)),
+            self.elect: random.choice((0, 3, 8)),
             self.exchange: random.choice((2, 6)),
             self.seal_some: 4,
             self.read: 3,
@@ -89,6 +92,29 @@ class UntimedWalk(Walk):
             self.cluster.tick(name)
             self.exchange(name)
 
+    def elect(self) -> None:
+        """Let a member campaign among a bare majority, and stop as soon as it leads.
+
+        The new leader's blocks then reach only some members, so the logs diverge.
+        """
+        cluster = self.cluster
+        if not cluster.up:
+            return
+        name = self.random.choice(cluster.up)
+        voters = cluster[name].voters
+        others = [other for other in cluster.up if other != name and member_id(other) in voters]
+        names = [name, *self.random.sample(others, min(len(others), len(voters) // 2))]
+        cluster.now_us += cluster.config.election_max_us
+        for other in names:
+            cluster.advance(other)
+        cluster.tick(name)
+        for _ in range(_MAX_ROUNDS):
+            if cluster[name].may_propose:
+                for _ in range(self.random.randrange(4)):
+                    self.write_at(name)
+                return
+            self._run_round(names)
+
     def exchange(self, *included: str) -> None:
         """Let a random subset of the members exchange messages for a few rounds."""
         cluster = self.cluster
@@ -96,13 +122,18 @@ class UntimedWalk(Walk):
         names = sorted({*included, *self.random.sample(up, self.random.randint(0, len(up)))})
         for name in names:
             cluster.advance(name)  # so that no member sticks to a silent leader
-        for _ in range(self.random.randrange(8)):
-            for name in names:
-                if cluster.hosts[name].save and self.random.random() < _SAVES_PER_ROUND:
-                    cluster.finish_save(name)
-            for envelope in list(cluster.bag):
-                if envelope.source in names and envelope.target in names:
-                    cluster.deliver_one(envelope)
+        for _ in range(self.random.randrange(_MAX_ROUNDS)):
+            self._run_round(names)
+
+    def _run_round(self, names: list[str]) -> None:
+        """Finish most saves of these members, and deliver the messages between them."""
+        cluster = self.cluster
+        for name in names:
+            if cluster.hosts[name].save and self.random.random() < _SAVES_PER_ROUND:
+                cluster.finish_save(name)
+        for envelope in list(cluster.bag):
+            if envelope.source in names and envelope.target in names:
+                cluster.deliver_one(envelope)
 
     def seal_some(self) -> None:
         for _ in range(self.random.randint(1, 3)):

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
 _SPARES: Final = 3
+_CHANGES: Final = (*[ChangeKind.ADD, ChangeKind.PROMOTE] * 2, ChangeKind.REMOVE)
 _JOINS: Final = 0.9
 """The probability that a new member's machine starts at once."""
 _READ_REPLICAS: Final = 0.3
@@ -122,11 +123,17 @@ class Walk:
         leader = self._choose(self.leaders())
         if leader is None:
             return
-        kind = self.random.choice((ChangeKind.ADD, ChangeKind.PROMOTE, ChangeKind.REMOVE))
-        subject = self.random.choice(NAMES[: cluster.size + _SPARES])
-        learners = cluster[leader].log.roster.latest.learners
-        if kind is ChangeKind.PROMOTE and learners:
-            subject = name_of(self.random.choice(sorted(learners)))
+        membership = cluster[leader].log.roster.latest
+        members = sorted(map(name_of, membership.keys))
+        spares = [name for name in NAMES[cluster.size :][:_SPARES] if name not in members]
+        subjects = {
+            ChangeKind.ADD: spares,
+            ChangeKind.PROMOTE: sorted(map(name_of, membership.learners)),
+            ChangeKind.REMOVE: members,
+        }
+        kind = self.random.choice(_CHANGES)
+        # Without a fitting subject, the leader must refuse the change.
+        subject = self.random.choice(subjects[kind] or members)
         try:
             cluster.change(leader, kind, subject)
         except ChangeError:

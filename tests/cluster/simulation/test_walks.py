@@ -23,6 +23,7 @@ EVENTS = (
     "fetches blocks",
     "BlocksReply",
     "refuses the save",
+    "unknown peer",
     "crashes",
 )
 KNOWN = {defect.name: defect for defect in DEFECTS}
@@ -51,7 +52,9 @@ PLANTED = (
         "the longer log wins", KNOWN["the longer log wins, whatever its terms"].plants, "outdated"
     ),
     Defect("a vote counts twice", KNOWN["a vote that arrives twice counts twice"].plants, "votes"),
-    Defect("no no-op", KNOWN["a new leader seals no block of its term"].plants, "healing|majority"),
+    Defect(
+        "no no-op", KNOWN["a new leader seals no block of its term"].plants, "no read|do not agree"
+    ),
 )
 
 
@@ -61,7 +64,7 @@ def first_failure(defect):
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(12), pytest.param(range(12, 200), marks=pytest.mark.thorough)], ids=str
+    "seeds", [range(10), pytest.param(range(10, 200), marks=pytest.mark.thorough)], ids=str
 )
 def test_walks_pass_and_reach_every_kind_of_event(seeds):
     missing = set(EVENTS)
