@@ -46,7 +46,7 @@ from bitnexus.node.config import (
 )
 from bitnexus.node.keys.access import add_client
 from bitnexus.node.keys.identity import IdentityError, create_identity, create_key, unused_file
-from bitnexus.node.protocol.rights import Right
+from bitnexus.node.protocol.rights import ALL_RIGHTS
 from bitnexus.node.recovery.bootstrap import JOIN_FILE, MEMBER_FILE, dump_invitation, dump_member
 from bitnexus.node.system.files.staged import staged_directory, write_atomically
 from bitnexus.node.system.listen_address import ALL_ADDRESSES
@@ -136,7 +136,7 @@ def make_cluster(
     contents = (*_CLUSTER_FILES, *(one.name for one in machines))
     with _staged(directory, contents, last=GENESIS_FILE) as building:
         write_new(building / GITIGNORE, "# This directory holds secret keys.\n*\n", mode=_PUBLIC)
-        token = add_client(building / ACCESS_FILE, ADMINISTRATOR, frozenset(Right))
+        token = add_client(building / ACCESS_FILE, ADMINISTRATOR, ALL_RIGHTS)
         (building / f"{ACCESS_FILE}.lock").unlink()
         if authority is None:
             authority = Authority.create(name)

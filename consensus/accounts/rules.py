@@ -50,7 +50,7 @@ from bitnexus.consensus.accounts.results import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from bitnexus.consensus.accounts.checks import Books
     from bitnexus.consensus.accounts.operations import Operation
@@ -205,6 +205,16 @@ def _posting(account: AccountState, units: int) -> Posting:
 
 
 # Periods
+
+
+def reopens(operations: Iterable[Operation], locked_through: str | None) -> bool:
+    """Return True if one of these consecutive operations would lift the lock or move it back."""
+    for operation in operations:
+        if isinstance(terms := operation.terms, LockPeriod):
+            if terms.through is None or terms.through < (locked_through or ""):
+                return True
+            locked_through = terms.through
+    return False
 
 
 def _lock_period(terms: LockPeriod, now_us: int) -> Sequence[Result]:

@@ -222,7 +222,8 @@ class Intake(Route):
 
     def seal(self, now_us: int) -> Sealed | None:
         """Seal the oldest requests, or drop the invalid requests. Return None if postponed."""
-        sealed = self._books.seal(self.mempool.next_block(), now_us, self.mempool.authors)
+        mempool = self.mempool
+        sealed = self._books.seal(mempool.next_block(), now_us, mempool.authors, mempool.guarded)
         if sealed is None:
             return None
         for subject, ids in (("transaction", sealed.invalid), ("signature", sealed.forged)):

@@ -22,6 +22,9 @@ class Right(StrEnum):
     """The older right to move money, and to open and change accounts, including their keys."""
     ADMINISTER = "administer"
     """Change the membership, the leader and the chain format. Extends other rights."""
+    LOCK = "lock"
+    """Move the period lock forward. Reopening a day needs `manage` with `administer`."""
 
 
-ALL_RIGHTS: Final = frozenset(Right)
+ALL_RIGHTS: Final = frozenset(Right) - {Right.LOCK}
+"""The rights that together allow everything. `lock` adds nothing, and 0.11.0 cannot read it."""

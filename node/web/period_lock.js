@@ -12,7 +12,8 @@ import { day } from "./format.js";
 const LOCKS_PATH = "api/v1/ledger/period-locks";
 const PAGE_ROWS = 20;
 
-const mayLock = ({ may, users }) => may.includes("manage") && may.includes("administer") && users.length === 0;
+const mayReopen = ({ may }) => may.includes("manage") && may.includes("administer");
+const mayLock = (access) => (access.may.includes("lock") || mayReopen(access)) && access.users.length === 0;
 
 /** `suggested` is the day that the form starts with, if that day has ended. */
 export function PeriodLock({ suggested, cluster, access, onRecorded }) {
@@ -28,7 +29,7 @@ export function PeriodLock({ suggested, cluster, access, onRecorded }) {
     <section class="card lock screen-only" aria-label="Period lock">
       <div class="heading"><div><h2>${!data ? "Period lock" : through ? `Locked through ${day(through)}` : "No period is locked"}</h2>
         <p class="soft">${!data ? "Loading…" : through ? "A transfer with that booking date or an earlier date is declined." : "A transfer with an earlier booking date can still change a past report."}</p></div>
-        <div class="take-away">${data && mayLock(access) && html`<${Actions} actions=${[lockAction(through, suggested), ...(through ? [liftAction(through)] : [])]}
+        <div class="take-away">${data && mayLock(access) && html`<${Actions} actions=${[lockAction(through, mayReopen(access), suggested), ...(through && mayReopen(access) ? [liftAction(through)] : [])]}
           version=${newest?.id} access=${access} cluster=${cluster} onRecorded=${reload} />`}</div></div>
       ${newest && html`<details class="fold"><summary>History of the lock</summary><${History} key=${newest.id} /></details>`}
     </section>`;
@@ -44,15 +45,16 @@ function History() {
     ${resume && html`<button type="button" class="link" onClick=${resume}>Show older</button>`}`;
 }
 
-function lockAction(current, suggested = "") {
+function lockAction(current, mayMoveBack, suggested = "") {
   const today = dateIn(Date.now(), "UTC");
   const plan = ({ through }) => {
     if (!isDate(through) || through >= today) throw new InputError("Enter a day before today in UTC.");
     if (through === current) throw new InputError("The lock already ends on this day.");
+    if (!mayMoveBack && through < (current ?? "")) throw new InputError(`Enter a day after ${day(current)}. Your token cannot move the lock back.`);
     const far = farDateText(through);
     const effect = () => html`<p>Every later transfer with a booking date up to ${day(through)} is declined. The balances up to that day then no longer change.</p>
       ${through < (current ?? "") && html`<${Note} tone="warn">This moves the lock back. The later days through ${day(current)} accept transfers again.<//>`}
-      <p class="soft">This replaces the current lock. If another user locks a later day just before you confirm, the lock moves back.</p>
+      ${mayMoveBack && html`<p class="soft">This replaces the current lock. If another user locks a later day just before you confirm, the lock moves back.</p>`}
       ${far && html`<${Note} tone="warn">${far} Check the year.<//>`}`;
     return { operation: { lock_period: { through } }, summary: `Lock through ${day(through)}`, signers: [], needsFormat3: true, effect };
   };

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from bitnexus.consensus.accounts.fast_path import count_simple
 from bitnexus.consensus.accounts.operations import (
+    AUTHORS_FORMAT,
     PAYMENTS_FORMAT,
     Capture,
     FollowUp,
@@ -63,6 +64,8 @@ _PAY: Final = frozenset({Right.PAY})
 _MANAGE: Final = frozenset({Right.MANAGE})
 _TRANSFER: Final = frozenset({Right.TRANSFER})
 _ADMINISTER: Final = frozenset({Right.ADMINISTER})
+_LOCK: Final = frozenset({Right.LOCK})
+_REOPEN: Final = _MANAGE | _ADMINISTER
 
 
 class _Need(NamedTuple):
@@ -85,6 +88,8 @@ class Authorizer:
         self.may_switch = Right.ADMINISTER in client.rights
         self.has_format = True
         """False if an allowed operation may need a switch of the chain format."""
+        self.guarded_through: str | None = None
+        """The latest day of the allowed locks, if the client may only move the lock forward."""
         self._node, self._client, self._timeout_s = node, client, timeout_s
         self._format = node.chain_format
         self._is_list = field is not None
@@ -168,6 +173,12 @@ class Authorizer:
         while (error := await self._fault(member, operation, earlier)) is not None:
             if not await self._budget.catch_up():
                 raise error
+        if (through := self._guarded_day(operation.terms)) is not None:
+            # A leader that cannot read format 4 would ignore the mark of `lock_guard`.
+            await self._node.require_format(
+                AUTHORS_FORMAT, may_switch=False, timeout_s=self._timeout_s
+            )
+            self.guarded_through = max(through, self.guarded_through or "")
         if self.may_switch:
             self.has_format = False
         elif (needed := required_format(operation)) > self._format:
@@ -200,6 +211,23 @@ class Authorizer:
                 or replace(stored.decision.operation, signatures=operation.signatures) != operation
             ):
                 return fault_error(ProblemKind.FORBIDDEN, f"{member.path}.date", fault)
+        if (through := self._guarded_day(terms)) is not None:
+            await self._budget.pause()
+            in_force = await node.books.locked_through(node.applied_index)
+            locked = max(in_force or "", self.guarded_through or "")
+            # A recorded id cannot take effect again, so a late retry keeps its outcome.
+            if through < locked and await self._budget.read(operation.id) is None:
+                detail = (
+                    f"moving the lock back from {locked} to {through} needs the right `manage` "
+                    f"with `administer`, which {client.name} lacks"
+                )
+                return fault_error(ProblemKind.FORBIDDEN, f"{member.path}.through", detail)
+        return None
+
+    def _guarded_day(self, terms: Terms) -> str | None:
+        """Return the day of a lock if the client may only move the lock forward, or None."""
+        if isinstance(terms, LockPeriod) and not self._client.may >= _REOPEN:
+            return terms.through
         return None
 
     async def _owns(self, scope: Users, terms: FollowUp, earlier: dict[bytes, Operation]) -> bool:
@@ -252,7 +280,9 @@ def _needed_rights(operation: Operation) -> Iterator[_Need]:
     """Yield what each part of an operation needs. A client must meet all of these needs."""
     terms = operation.terms
     if isinstance(terms, LockPeriod):
-        yield _Need("", "locking a period", [_MANAGE | _ADMINISTER])
+        yield _Need("", "locking a period", [_LOCK, _REOPEN])
+        if terms.through is None:
+            yield _Need(".through", "lifting the lock", [_REOPEN])
         return
     if not isinstance(terms, Open | Update):
         yield _Need("", "moving money", [_PAY, _TRANSFER])

@@ -312,7 +312,7 @@ async def fetch_receipt_reply(node: Node, transaction_id: bytes, client: ApiClie
     Raises DeclinedError for a decline. The `record` right alone does not disclose a balance.
     """
     status = await own_status(client, node, await node.lookup(transaction_id))
-    sees_balances = bool(client.may - {Right.RECORD, Right.ADMINISTER})
+    sees_balances = bool(client.may - {Right.RECORD, Right.ADMINISTER, Right.LOCK})
     raise_decline(status, client.users if sees_balances else (), node.account_at_hand)
     return receipt_reply(status)
 

@@ -24,6 +24,7 @@ from bitnexus.node.api.messages.replays import is_replay
 from bitnexus.node.api.messages.reply import Reply, json_reply
 from bitnexus.node.api.messages.serializers import receipt_bodies, receipts_body
 from bitnexus.node.books.account_views import decline_error
+from bitnexus.node.member.lock_guard import GUARD_MARK
 from bitnexus.node.protocol.input.rules import check_deferred_errors
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_text
 from bitnexus.node.protocol.outcomes import Accepted, Decided, NodeReceipt, Wait
@@ -124,11 +125,13 @@ async def submit_operations(
     *,
     is_ordered: bool,
     has_format: bool = False,
+    is_guarded: bool = False,
     writes: Sequence[Write] = (),
 ) -> list[Outcome]:
     """Submit transactions that need chain format 2 or 3. `path_of` locates each in the request.
 
-    `has_format` is true if the caller has checked that the chain needs no switch.
+    `has_format` is true if the caller has checked that the chain needs no switch. With
+    `is_guarded`, the leader omits a lock that would reopen a day.
 
     Raises:
         ProblemError: a signature is invalid. Nothing was recorded.
@@ -141,6 +144,9 @@ async def submit_operations(
             await require_format_of(node, raws, may_switch=may_switch, timeout_s=timeout_s)
         applied_index = node.applied_index
         left_s, author = request.begin_submit(), request.client.author
+        if is_guarded:
+            author = GUARD_MARK + author
+            is_ordered = True
         submit = node.submit(
             raws, wait=wait, timeout_s=left_s, is_ordered=is_ordered, author=author
         )

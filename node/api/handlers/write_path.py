@@ -207,6 +207,7 @@ class WriteCall:
             Wait.COMMITTED,
             is_ordered=self._is_list,
             has_format=self._authorizer.has_format,
+            is_guarded=self._authorizer.guarded_through is not None,
             writes=members,
         )
         return cast("list[Decided | Refusal]", outcomes)

@@ -43,7 +43,10 @@ def test_bash_completes_commands_and_options():
     [
         ("submit --decimal ", ["comma", "point"]),
         ("submit --decimal p", ["point"]),
-        ("token new shop --may ", ["record", "read", "pay", "manage", "transfer", "administer"]),
+        (
+            "token new shop --may ",
+            ["record", "read", "pay", "manage", "transfer", "administer", "lock"],
+        ),
         ("completion ", ["bash", "zsh", "fish"]),
         ("bench --output ", []),  # a file, and no command of the group
         ("bench --seconds 3 ", ["show", "compare", "growth", "accounts"]),

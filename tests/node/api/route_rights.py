@@ -17,11 +17,12 @@ _RIGHTS = {
     **dict.fromkeys(["recordTransactions", "recordBatch"], "record"),
     **dict.fromkeys(["transfer", "transferBatch", "reverseTransfer"], "pay transfer"),
     **dict.fromkeys(["captureHold", "voidHold", "increaseHold"], "pay transfer"),
-    **dict.fromkeys(["openAccount", "recordOperations"], "pay manage transfer"),
+    "openAccount": "pay manage transfer",
+    "recordOperations": "pay manage transfer lock",
     "updateAccount": "manage transfer",
     "listTokens": "read administer",
-    "lockPeriod": "manage",
-    "findReceipt": "read record pay manage transfer",
+    "lockPeriod": "manage lock",
+    "findReceipt": "read record pay manage transfer lock",
 }
 
 

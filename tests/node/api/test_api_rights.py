@@ -87,6 +87,7 @@ OUT_OF_SCOPE = [
     ("open", NEW | {"account": "shop-new"}, OPENING),
     ("update", {"account": "shop-new", "closed": True}, CHANGING),
     ("lock_period", {"through": None}, "manage+administer"),
+    ("lock_period", {"through": "2001-01-01"}, "lock manage+administer"),
 ]
 
 

@@ -4,27 +4,12 @@ import pytest
 
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.messages import Forward
-from bitnexus.node.member.pending_submissions import Submission
-from bitnexus.node.protocol.outcomes import Wait
 from tests.node.member.replica_bank import pay
-
-
-def send(replica, author, *raws, is_ordered=False):
-    outcomes = []
-    call = Submission(
-        raws, wait=Wait.COMMITTED, is_ordered=is_ordered, author=author, on_done=outcomes.extend
-    )
-    replica.submit(call)
-    return outcomes, call
+from tests.node.member.replica_senders import send, switch
 
 
 def authors(*sent):
     return [decode_decision(one.decision).author for outcomes, _ in sent for one in outcomes]
-
-
-def switch(network):
-    network.leader.format_switch.request(4)
-    network.run_for(200_000)
 
 
 def payments(count):
