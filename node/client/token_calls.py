@@ -81,7 +81,9 @@ class TokenCalls(HttpCalls):
             raise UsageError(f"the token cannot be sent: {error}") from error
         advice = f"{plain_text(name)} may have been issued. If its name is in use now, revoke it"
         made = await self._change_token("POST", TOKENS_PATH, body, timeout_s, advice)
-        return IssuedToken(secret=secret, token=made.tokens[0], behind=made.behind)
+        return IssuedToken(
+            secret=secret, token=made.tokens[0], behind=made.behind, name_reused=made.name_reused
+        )
 
     async def revoke_token(self, name: str, *, timeout_s: float | None = None) -> TokensChanged:
         """Revoke a token of the chain or of the access file permanently. Needs `administer`.

@@ -119,6 +119,9 @@ class TokensChanged(Shape, frozen=True, kw_only=True):
     behind: Annotated[
         list[str], Meta(description="The members that have not confirmed the change yet")
     ]
+    name_reused: Annotated[
+        bool, Meta(description="True if a former token had the name of an issued token")
+    ] = False
 
 
 class IssuedToken(Shape, frozen=True, kw_only=True):
@@ -128,6 +131,8 @@ class IssuedToken(Shape, frozen=True, kw_only=True):
     token: ApiToken
     behind: list[str]
     """The members that have not confirmed the token yet, and may still reject it."""
+    name_reused: bool = False
+    """True if a former token had this name, so that the chain's authors are ambiguous."""
 
     def __repr__(self) -> str:
         """Omit the secret, so that it does not reach a log."""

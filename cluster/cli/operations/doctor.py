@@ -11,6 +11,7 @@ import math
 import resource
 import statistics
 import time
+from collections import Counter
 from contextlib import closing, suppress
 from dataclasses import asdict, dataclass
 from enum import StrEnum, unique
@@ -310,7 +311,16 @@ def _valid_tokens(config: NodeConfig, token: str | None, timeout_s: float) -> It
             one for one in valid if one.users and not one.strict_ids
         ],
     }
-    if after is None and not any(groups.values()):
+    counts = Counter(listed.name for listed in valid)
+    shared = [name for name, count in counts.items() if count > 1]
+    for name in shared:
+        text = (
+            f"two valid tokens are named {name}, one in the access file and one in the chain, so "
+            f"the author of their entries is ambiguous. Run `bitnexus token remove {name}` for "
+            "every node's access file, or revoke one digest of `bitnexus token list --live --json`"
+        )
+        yield CheckResult("tokens", Severity.ADVICE, text)
+    if after is None and not shared and not any(groups.values()):
         yield CheckResult("tokens", Severity.WELL, "no valid token needs a replacement")
     for problem, found in groups.items():
         if found:

@@ -64,6 +64,11 @@ def issue(
         lines.append(f"It expires at {document['expires']}.")
     lines.append(f"On the client, set {TOKEN_VARIABLE} to the token.")
     print_result(document, *lines, as_json=nodes.as_json)
+    if made.name_reused:
+        warn(
+            f"a former token was also named {name}, and the chain records only that name as the "
+            "author. Unless the holder is the same, revoke this token and choose a new name"
+        )
     if made.behind:
         warn(f"these members accept the token only after they catch up: {', '.join(made.behind)}")
 

@@ -92,7 +92,8 @@ async def issue_token(api: ApiContext, request: ApiRequest) -> Reply:
         objection = await _record(api, request, change)
         if objection is not None and not await is_issued():  # a concurrent repetition can win
             raise _refusal(objection)
-    return await _changed(api, request, [await _shape(api, digest)], _CREATED)
+    changed = await _changed(api, request, [await _shape(api, digest)])
+    return json_reply(_CREATED, replace(changed, name_reused=_is_name_reused(tokens, grant)))
 
 
 async def revoke_token(api: ApiContext, request: ApiRequest) -> Reply:
@@ -112,7 +113,7 @@ async def revoke_token(api: ApiContext, request: ApiRequest) -> Reply:
         if (objection := await _record(api, request, change)) is not None:
             raise _refusal(objection)
     shapes = [await _shape(api, one, earlier[one]) for one in digests]
-    return await _changed(api, request, shapes, _OK)
+    return json_reply(_OK, await _changed(api, request, shapes))
 
 
 async def list_tokens(api: ApiContext, request: ApiRequest) -> Reply:
@@ -191,6 +192,15 @@ def _check_new(tokens: ValidTokens, grant: NewToken) -> None:
         raise _refusal(name_in_use(grant.name))
 
 
+def _is_name_reused(tokens: ValidTokens, grant: NewToken) -> bool:
+    """Return True if the chain or the access file has another token with an issued token's name."""
+    digest = bytes.fromhex(grant.digest)
+    entry = tokens.state.chain.live_entries.get(digest)
+    return (entry is not None and entry.is_name_reused) or any(
+        client.name == grant.name and key != digest for key, client in tokens.file.listed.items()
+    )
+
+
 async def _find(api: ApiContext, text: str) -> tuple[str | None, list[bytes]]:
     """Return the name and the digests of the tokens that a name or a digest identifies."""
     tokens = _tokens_of(api)
@@ -231,13 +241,11 @@ def _refusal(objection: Objection) -> ProblemError:
     return ProblemError(make_problem(kind, objection.detail, reason=objection.reason))
 
 
-async def _changed(
-    api: ApiContext, request: ApiRequest, shapes: list[ApiToken], status: int
-) -> Reply:
-    """Wait briefly for the other members, and respond with the changed tokens."""
+async def _changed(api: ApiContext, request: ApiRequest, shapes: list[ApiToken]) -> TokensChanged:
+    """Wait briefly for the other members, and return the changed tokens."""
     index = max(one.index for shape in shapes for one in (shape.issued, shape.revoked) if one)
     behind = await api.node.token_registry.members_behind(index, timeout_s=request.begin_submit())
-    return json_reply(status, TokensChanged(tokens=shapes, behind=behind))
+    return TokensChanged(tokens=shapes, behind=behind)
 
 
 def _status(tokens: ValidTokens, digest: bytes) -> TokenStatus:

@@ -14,7 +14,7 @@ from bitnexus.node import VERSION
 from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.api.http.listener import listen
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config
-from bitnexus.node.keys.access import add_client
+from bitnexus.node.keys.access import add_client, remove_client
 from bitnexus.node.peers.disk_ids import Hello, KeyReuseGuard, create_disk_id
 from bitnexus.node.protocol.outcomes import (
     HealthSummary,
@@ -376,4 +376,12 @@ async def test_advice_in_format_4_ends_the_warning_about_a_token_of_the_file(tmp
         assert "lack strict ids: loose." in ids
         await cluster.revoke("payer")
         await cluster.revoke("loose")
+        assert ["no valid token needs a replacement"] == await advice()
+        await cluster.issue("controller")
+        add_client(config.access_file, "controller", frozenset({Right.PAY}))
+        server._renew()
+        (shared,) = await advice()
+        assert shared.startswith("two valid tokens are named controller")
+        remove_client(config.access_file, "controller")
+        server._renew()
         assert ["no valid token needs a replacement"] == await advice()
