@@ -31,7 +31,7 @@ export function AccountView({ subject: name, filters, clusterState, access }) {
   const { currency, balance, held, available, floor, ceiling, frozen, metadata } = account;
   const isDebit = signOf(balance) < 0;
   const headline = html`<div class="headline">${title}<${AccountTags} account=${account} /></div>`;
-  const entries = html`<${Entries} account=${account} filters=${filters} />`;
+  const entries = html`<${Entries} access=${access} account=${account} filters=${filters} />`;
   if (hasFilter(filters)) return html`<div class="heading">${headline}<p>Balance <b><${Money} amount=${balance} currency=${currency} /></b></p></div>${entries}`;
   return html`
     <div class="heading">${headline}

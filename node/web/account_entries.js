@@ -7,6 +7,7 @@ import { FREEZES } from "./account_actions.js";
 import { InputError, readAmount } from "./amount_input.js";
 import { fetchJson } from "./api.js";
 import { Author, Day, ErrorNote, Freshness, PageLink, useQuery } from "./components.js";
+import { Changes } from "./controls.js";
 import { accountPath, fetchFresh, transferPath } from "./history.js";
 import { LiveList } from "./live_list.js";
 import { Money, isEqual, negate, signOf } from "./money.js";
@@ -25,7 +26,7 @@ const readEntries = (name, query) => fetchFresh(`${accountPath(name)}/entries`, 
 
 export const hasFilter = ({ from, to, amount }) => Boolean(from || to || amount);
 
-export function Entries({ account, filters: { from, to, amount, after } }) {
+export function Entries({ account, access, filters: { from, to, amount, after } }) {
   const name = account.account;
   const isFiltered = hasFilter({ from, to, amount });
   const key = JSON.stringify([from, to, amount]);
@@ -42,8 +43,8 @@ export function Entries({ account, filters: { from, to, amount, after } }) {
       <p class="take-away"><button>Filter</button>${isFiltered && html`<a href=${addressOf("account", name)}>Clear</a>`}</p>
     </form>
     ${problem && html`<${ErrorNote} problem=${problem} />`}
-    ${!problem && isFiltered && html`<${MatchingEntries} key=${key} name=${name} from=${from} to=${to} amounts=${amounts} />`}
-    ${!isFiltered && html`<${LatestEntries} name=${name} version=${account.version} after=${after} />`}`;
+    ${!problem && isFiltered && html`<${MatchingEntries} key=${key} name=${name} from=${from} to=${to} amounts=${amounts} access=${access} />`}
+    ${!isFiltered && html`<${LatestEntries} name=${name} version=${account.version} after=${after} access=${access} />`}`;
 }
 
 /** Return the `amounts` that a filter accepts, or its `problem`. An amount without a sign matches credits and debits. */
@@ -57,7 +58,7 @@ function readFilter({ from, to, amount }, decimals) {
   }
 }
 
-function MatchingEntries({ name, from, to, amounts }) {
+function MatchingEntries({ name, from, to, amounts, access }) {
   const searched = useRef({ total: 0 });
   const by = from || to ? "date" : "time";
   const read = async (after) => {
@@ -75,7 +76,7 @@ function MatchingEntries({ name, from, to, amounts }) {
     ${page && html`<${Freshness} data=${page} />`}
     <section aria-label="Matching entries"><div class="heading"><h2>Matching entries</h2>
       <span class="soft">${by === "date" ? "By booking date" : "In recording order"}</span></div>
-      <div class="panel">${rows.length > 0 && html`<${EntryTable} entries=${rows} />`}
+      <div class="panel">${rows.length > 0 && html`<${EntryTable} entries=${rows} access=${access} />`}
         <p class="rest"><span class="soft" role="status">${isBusy ? "Searching…" : page && summary} </span>
           ${resume && html`<button type="button" class="link" onClick=${resume}>Search older entries</button>`}</p></div>
       ${problem && html`<${ErrorNote} problem=${problem} />`}
@@ -95,7 +96,7 @@ async function markRefunds(name, page, isLatest) {
   return { ...page, entries: await Promise.all(page.entries.map(marked)) };
 }
 
-function LatestEntries({ name, version, after }) {
+function LatestEntries({ name, version, after, access }) {
   const found = useQuery(`entries ${name} ${after ?? version}`, async () => markRefunds(name, await readEntries(name, { after, limit: PAGE_ROWS }), !after));
   const news = ([latest], [shown]) => latest.version > shown.version && count(latest.version - shown.version, "new entry", "new entries");
   // A paused list keeps its rows, so each row carries the cursor that continues its page.
@@ -103,7 +104,7 @@ function LatestEntries({ name, version, after }) {
   return html`
     <${LiveList} key=${after} title=${after ? "Older entries" : "Latest entries"} latest=${rows} news=${news}
       more=${html`<span class="soft">In recording order</span>`}>${(entries) => html`
-      <${EntryTable} entries=${entries} />
+      <${EntryTable} entries=${entries} access=${access} />
       ${found.problem && html`<${ErrorNote} problem=${found.problem} retry=${found.retry} />`}
       <nav class="pages rest" aria-label="Pages">
         <${PageLink} to=${after && addressOf("account", name)}>Newest<//>
@@ -113,14 +114,15 @@ function LatestEntries({ name, version, after }) {
 
 const changeText = ({ kind, freeze }) => (freeze === "none" ? "Unfrozen" : FREEZES.get(freeze)?.[0] ?? kindText(kind));
 
-const EntryTable = ({ entries }) => html`
+const EntryTable = ({ entries, access }) => html`
   <table class="entries">
     <thead><tr><th scope="col">Date</th><th scope="col">Description</th><th scope="col">Counterparty</th><th scope="col">Reference</th>
       <th scope="col" class="n">Amount</th><th scope="col" class="n">Balance</th></tr></thead>
     <tbody>${entries.map((entry) => html`<tr key=${entry.version}>
       <td class="date"><${Day} date=${entry.date} /></td>
       <td class="what">${entry.transfer ? html`<a href=${transferAddress(entry.transfer)} dir="auto">${entry.memo || kindText(entry.kind)}</a>` : changeText(entry)}
-        ${entry.memo && entry.kind !== "transfer" && html` <span class="tag">${kindText(entry.kind)}</span>`}${entry.refund && html` <span class="tag refunded">${entry.refund}</span>`}<${Author} of=${entry.author} /></td>
+        ${entry.memo && entry.kind !== "transfer" && html` <span class="tag">${kindText(entry.kind)}</span>`}${entry.refund && html` <span class="tag refunded">${entry.refund}</span>`}<${Author} of=${entry.author} />
+        ${entry.kind === "update" && access.users.length === 0 && html`<${Changes} index=${entry.index} position=${entry.position} />`}</td>
       <td class="party"><${Names} names=${entry.counterparties} /></td>
       <td class="reference"><bdi>${entry.reference}</bdi></td>
       <td class="n amount">${signOf(entry.amount) === 0 ? html`<span class="soft">–</span>` : html`<${Money} amount=${entry.amount} isChange />`}</td>

@@ -2,7 +2,8 @@
 
 import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
-import { AccountLink, Author, Day, QueryResult, useLiveQuery } from "./components.js";
+import { AccountLink, Author, Day, Note, QueryResult, useLiveQuery } from "./components.js";
+import { Changes } from "./controls.js";
 import { declineText } from "./declines.js";
 import { fetchFresh, transferPath } from "./history.js";
 import { negated, padded, refundedOf, totalsOf } from "./remainders.js";
@@ -48,12 +49,19 @@ function readGroups(transfers) {
   return Promise.all([...members.values()].slice(0, SHOWN_GROUPS).map((id) => fetchFresh(`api/v1/ledger/groups/${id}`)));
 }
 
-export const Story = ({ story, transfer }) => (story.data || story.problem) && html`<${QueryResult} of=${story}>${({ steps, isWhole, hasMore, groups }) => html`
+/** A warning that the group of a transfer has also changed an account or the period lock. */
+export function GroupWarning({ story, transfer }) {
+  const members = story.data?.groups.find((group) => group.members.some(({ id }) => id === transfer.id))?.members ?? [];
+  const changed = [["update", "an account"], ["lock_period", "the period lock"]].filter(([kind]) => members.some((member) => member.kind === kind && !member.reason));
+  return changed.length > 0 && html`<${Note} tone="warn">This transfer is part of a group that also changed ${changed.map(([, text]) => text).join(" and ")}.<//>`;
+}
+
+export const Story = ({ story, transfer, access }) => (story.data || story.problem) && html`<${QueryResult} of=${story}>${({ steps, isWhole, hasMore, groups }) => html`
   ${steps.length > 1 && html`<section aria-label="History"><div class="heading"><h2>History</h2></div>
     <div class="panel">${isWhole && html`<${Figures} steps=${steps} />`}
       <ol class="story">${steps.map((step) => html`<${Step} key=${step.id} step=${step} first=${steps[0]} isCurrent=${step.id === transfer.id} />`)}</ol>
       ${hasMore && html`<p class="rest"><button type="button" class="link" onClick=${story.extend}>Show more steps</button></p>`}</div></section>`}
-  ${groups.map((group) => html`<${Group} key=${group.members[0].id} group=${group} />`)}`}<//>`;
+  ${groups.map((group) => html`<${Group} key=${group.members[0].id} group=${group} access=${access} />`)}`}<//>`;
 
 function Figures({ steps }) {
   const [root] = steps;
@@ -79,8 +87,11 @@ const Step = ({ step, first, isCurrent }) => html`
       ${step.kind === "capture" && step.released?.length > 0 && html`<small><${Totals} of=${totalsOf(step.released)} /> released</small>`}</div>
   </li>`;
 
-function Group({ group: { members, size } }) {
-  const otherRow = ({ id, kind, account, reason, author }) => html`<tr key=${id}><td class="date"></td><td class="what">${kindText(kind)}<${Author} of=${author} /></td>
+function Group({ group: { members, size }, access }) {
+  const { transfer: { index, position: placed, group } } = members.find(({ transfer }) => transfer);
+  const changes = (kind, position) => kind !== "open" && access.users.length === 0 && html`<${Changes} index=${index} position=${placed - group.position + position} />`;
+  const otherRow = ({ id, kind, position, account, reason, author }) => html`<tr key=${id}><td class="date"></td>
+    <td class="what">${kindText(kind)}<${Author} of=${author} />${!reason && changes(kind, position)}</td>
     <td class="party" colspan="2">${account && html`<${AccountLink} account=${account} />`}</td>
     <td class="status"><${Status} status=${reason ? "declined" : "accepted"} />${reason && html`<small>${declineText({ reason })}</small>`}</td><td></td></tr>`;
   const hidden = size - members.length;

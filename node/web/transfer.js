@@ -3,14 +3,15 @@
 import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { Actions } from "./actions.js";
-import { AccountLink, BlockLink, Code, Day, Facts, Freshness, Keys, Note, QueryResult, Timestamp, Title, useLiveQuery } from "./components.js";
+import { AccountLink, BlockLink, Code, Day, Facts, Freshness, Note, QueryResult, Timestamp, Title, useLiveQuery } from "./components.js";
+import { Signers } from "./controls.js";
 import { Decline } from "./declines.js";
 import { Payload } from "./fields.js";
 import { fetchFresh, transferPath } from "./history.js";
 import { Money, negate, netPostings, signOf } from "./money.js";
 import { TransferProof } from "./page_proofs.js";
 import { padded, refundedOf, totalsOf } from "./remainders.js";
-import { Story, useStory } from "./story.js";
+import { GroupWarning, Story, useStory } from "./story.js";
 import { transferActions } from "./transfer_actions.js";
 import { Status, Totals, amountsOf, kindText, transferAddress } from "./transfers.js";
 import { zonedMoment } from "./format.js";
@@ -36,6 +37,7 @@ function Transfer({ transfer, cluster, access, reload }) {
   const captures = transfer.kind === "hold" && story.data?.isWhole ? story.data.steps.filter((step) => step.kind === "capture" && step.remaining?.length > 0) : [];
   const subjects = captures.length === 1 ? [transfer, ...captures] : [transfer];
   const actions = subjects.flatMap((subject) => transferActions(subject, access, cluster)).map((action, place) => ({ ...action, isMain: action.isMain && place === 0 }));
+  const hold = transfer.kind === "capture" ? story.data?.steps.find(({ id }) => id === transfer.original) : undefined;
   const reloadAll = () => {
     reload();
     story.retry();
@@ -47,9 +49,10 @@ function Transfer({ transfer, cluster, access, reload }) {
         access=${access} cluster=${cluster} onRecorded=${reloadAll} /></div></div>
     <${Freshness} data=${{ ...transfer, read_index: cluster?.applied_index }} />
     <${Outcome} transfer=${transfer} />
+    <${GroupWarning} story=${story} transfer=${transfer} />
     ${transfer.postings.length > 0 && html`<section aria-label="Postings" class="panel"><${Postings} postings=${netPostings(transfer.postings)} /></section>`}
-    <${Story} story=${story} transfer=${transfer} />
-    <section class="card"><h2>Details</h2><${Details} transfer=${transfer} /></section>
+    <${Story} story=${story} transfer=${transfer} access=${access} />
+    <section class="card"><h2>Details</h2><${Details} transfer=${transfer} hold=${hold} access=${access} /></section>
     ${transfer.metadata !== null && html`<section class="card"><h2>Metadata</h2><${Payload} payload=${transfer.metadata} /></section>`}
     <${TransferProof} transfer=${transfer} cluster=${cluster} />`;
 }
@@ -95,7 +98,7 @@ const Postings = ({ postings }) => html`
 
 const Held = ({ amount }) => signOf(amount) > 0 && html`<div><small><${Money} amount=${amount} /> held</small></div>`;
 
-const Details = ({ transfer }) => html`<${Facts} rows=${[
+const Details = ({ transfer, hold, access }) => html`<${Facts} rows=${[
   ["Memo", transfer.memo && html`<span class="text" dir="auto">${transfer.memo}</span>`],
   ["Reference", transfer.reference && html`<a href=${addressOf("transfers", null, { reference: transfer.reference })}><bdi>${transfer.reference}</bdi></a>`],
   [transfer.kind === "reverse" ? "Refund of" : "Hold", transfer.original && html`<a class="code" href=${transferAddress(transfer.original)}>${transfer.original}</a>`],
@@ -103,7 +106,8 @@ const Details = ({ transfer }) => html`<${Facts} rows=${[
   ["Released", transfer.released?.length > 0 ? transfer.released.map(({ account, amount, currency }) => html`
     <div><${Money} amount=${amount} currency=${currency} /> in <${AccountLink} account=${account} /></div>`) : null],
   ["Author", transfer.author],
-  ["Signed by", transfer.signers.length > 0 ? html`<${Keys} keys=${transfer.signers} />` : null],
+  ["Signed by", transfer.signers.length > 0 ? html`<${Signers} key=${transfer.id} transfer=${transfer} access=${access} />` : null],
+  ["Hold signed by", hold?.signers.length > 0 ? html`<${Signers} key=${hold.id} transfer=${hold} access=${access} />` : null],
   ["Booking date", html`<${Day} date=${transfer.date} />`],
   ["Recorded", html`<${Timestamp} at=${transfer.timestamp} show=${zonedMoment} />, in block <${BlockLink} index=${transfer.index} />`],
   ["Id", html`<${Code} text=${transfer.id} what="the id" isWhole />`],

@@ -24,7 +24,7 @@ TOKENS = {
     "pay": (frozenset({Right.PAY}), ()),
     "manage": (frozenset({Right.MANAGE}), ()),
     "transfer": (frozenset({Right.TRANSFER}), ()),
-    "closer": (frozenset({Right.READ, Right.LOCK}), ()),
+    "read-lock": (frozenset({Right.READ, Right.LOCK}), ()),
     "pay-administer": (frozenset({Right.PAY, Right.ADMINISTER}), ()),
     "manage-administer": (frozenset({Right.MANAGE, Right.ADMINISTER}), ()),
     "transfer-administer": (frozenset({Right.TRANSFER, Right.ADMINISTER}), ()),

@@ -44,6 +44,9 @@ class Journal:
         self._postings.execute(
             "CREATE TABLE postings (date, block, position, heading, line, has_author)"
         )
+        self._postings.execute(
+            "CREATE TABLE tags (block, position, text, UNIQUE (block, position))"
+        )
 
     def add(self, page: Statement) -> None:
         """Add a page of a statement by booking date. Holds move no money and are omitted."""
@@ -57,6 +60,11 @@ class Journal:
                 self._postings.execute(
                     "INSERT INTO postings VALUES (?, ?, ?, ?, ?, ?)", (*row, "author" in dict(tags))
                 )
+
+    def add_tags(self, index: int, position: int, tags: list[tuple[str, str]]) -> None:
+        """Put tags before those that the audit trail gives to a transfer, once per transfer."""
+        text = "".join(f"{name}: {self._text(_IN_TAG, value)}, " for name, value in tags)
+        self._postings.execute("INSERT INTO tags VALUES (?, ?, ?)", (index, position, text))
 
     def count_without_author(self) -> int:
         """Return how many transfers lack the tag `author`."""
@@ -79,7 +87,10 @@ class Journal:
         yield from (f"account {name}\n" for name in names)
         last = None
         rows = self._postings.execute(
-            "SELECT * FROM postings ORDER BY date, block, position, rowid"
+            # With an audit trail, a heading has one semicolon, which starts its tags.
+            "SELECT date, block, position, replace(heading, '; ', '; ' || coalesce(text, '')), line"
+            " FROM postings LEFT JOIN tags USING (block, position)"
+            " ORDER BY date, block, position, postings.rowid"
         )
         for (last, _, _, heading), lines in groupby(rows, key=lambda row: row[:4]):
             self.count += 1

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bitnexus.cluster.bookkeeping.imports.lookups import read_rights
+from bitnexus.cluster.bookkeeping.reports.approvals import Approvals
 from bitnexus.cluster.bookkeeping.reports.audit_trail import AuditTrail
 from bitnexus.cluster.bookkeeping.reports.authors import Authors
 from bitnexus.cluster.bookkeeping.reports.journal import Journal
@@ -37,7 +38,7 @@ def journal(
     ] = False,
     authors: Annotated[
         bool,
-        typer.Option("--authors", help="Add each transfer's author, recording time and signers."),
+        typer.Option("--authors", help="Add each transfer's author, recording time and approvals."),
     ] = False,
     audit_log: Annotated[
         list[Path] | None,
@@ -94,8 +95,11 @@ async def _write(
     balances = await ledger.trial_balance(at_index=at_index)
     index, count = balances.read_index, len(balances.accounts)
     trail = None
+    approvals = None
     if logged is not None:
-        trail = AuditTrail([lock async for lock in ledger.period_locks()], logged)
+        locks = [lock async for lock in ledger.period_locks()]
+        trail = AuditTrail(locks, logged)
+        approvals = Approvals(ledger, locks, index)
     with (
         new_output(output) as stream,
         closing(Journal(balances, trail, is_mirrored=is_mirrored)) as books,
@@ -106,7 +110,21 @@ async def _write(
                     one.account, at_index=index, consistency="local", page_size=MAX_PAGE
                 ):
                     books.add(page)
+                    if approvals is not None:
+                        approvals.add(page)
+                if approvals is not None:
+                    await approvals.add_updates(one)
                 move(number)
+        if approvals is not None:
+            await _add_approvals(books, approvals)
         stream.writelines(map(str.encode, books.entries()))
         summary = {"accounts": count, "transfers": books.count, "read_index": index}
         return summary | ({"without_author": books.count_without_author()} if trail else {})
+
+
+async def _add_approvals(books: Journal, approvals: Approvals) -> None:
+    with progress_bar("read blocks", total=len(approvals.blocks)) as move:
+        for number, index in enumerate(sorted(approvals.blocks), 1):
+            async for position, tags in approvals.tags_in(index):
+                books.add_tags(index, position, tags)
+            move(number)
