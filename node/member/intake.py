@@ -55,6 +55,8 @@ class _Unit(Enum):
     """The transactions that are admitted or refused together."""
 
     SINGLE = auto()
+    ALL = auto()
+    """Independent transactions, which the caller offers singly if they do not fit together."""
     BATCH = auto()
     GROUP = auto()
 
@@ -95,7 +97,7 @@ class Intake(Route):
 
     def has_room_for_batch(self, size_bytes: int, count: int, /) -> bool:
         """Return True if the mempool can take a batch of this size."""
-        return self.mempool.has_room(size_bytes, count)
+        return self.mempool.has_room_for_batch(size_bytes, count)
 
     def note_arrivals(self, count: int, now_us: int, *, is_group: bool = False) -> None:
         """Count the transactions for the pace of sealing."""
@@ -103,7 +105,7 @@ class Intake(Route):
 
     def send_new(self, transactions: dict[bytes, bytes], authors: Mapping[bytes, str], /) -> bool:
         """Queue all of these transactions, or return False. The caller marks them as queued."""
-        return not self._admit(transactions, authors, _Unit.BATCH)
+        return not self._admit(transactions, authors, _Unit.ALL)
 
     def resend(self, ids: Sequence[bytes], /) -> bool:
         """Queue those pending transactions that fit. Return True if all of them fit."""
@@ -174,7 +176,8 @@ class Intake(Route):
                 return []  # the group is sent again later
             authors = {new_id: authors[new_id] for new_id in new if new_id in authors}
         if unit is not _Unit.SINGLE:
-            return [] if self.mempool.add_all(new, authors) else list(new)
+            is_queued = self.mempool.add_all(new, authors, is_batch=unit is not _Unit.ALL)
+            return [] if is_queued else list(new)
         return [
             transaction_id
             for transaction_id, raw in new.items()

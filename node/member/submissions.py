@@ -180,7 +180,9 @@ class Submissions:
         return may_join and self._has_room_for_batch(size_bytes, len(slots))
 
     def _has_room_for_batch(self, size_bytes: int, count: int) -> bool:
-        return self.has_room(size_bytes, count) and self.route.has_room_for_batch(size_bytes, count)
+        """Return True if a batch fits. A batch cannot be split, so it may exceed empty queues."""
+        may_be_pending = not self.pending or self.has_room(size_bytes, count)
+        return may_be_pending and self.route.has_room_for_batch(size_bytes, count)
 
     def _send_single(self, transaction_id: bytes, waiter: Waiter) -> bool:
         """Send a transaction and make it pending. Return False if it does not fit."""

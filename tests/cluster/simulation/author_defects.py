@@ -28,6 +28,10 @@ def forwards_batch_without_author(right):
     return send_batch
 
 
+def queues_without_authors(right):
+    return lambda self, batch, _authors, **options: right(self, batch, {}, **options)
+
+
 def signs_expiries(right):
     """The leader adds an author to each expiry."""
 
@@ -76,7 +80,7 @@ AUTHOR_DEFECTS = (
     ),
     author_defect(
         "the leader queues a batch without its author",
-        ((Mempool, "add_all", lambda right: lambda self, batch, _authors: right(self, batch, {})),),
+        ((Mempool, "add_all", queues_without_authors),),
         WRONG_AUTHOR,
     ),
     author_defect(
