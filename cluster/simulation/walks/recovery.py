@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.simulation.walks.walk import Walk
     from bitnexus.consensus.membership.changes import Membership
+    from bitnexus.consensus.raft import Raft
 
 PROGRESS_S: Final = 5
 _POLL_US: Final = 50 * MILLISECOND_US
@@ -77,8 +78,11 @@ class Recovery:
         for envelope in cluster.bag:
             envelope.due_us = min(envelope.due_us, cluster.now_us + _LATE_US)
         named = {key for name in cluster.up for key in cluster[name].log.roster.latest.keys}
-        for name in sorted(set(map(name_of, named)) - cluster.hosts.keys()):
-            cluster.join(name)
+        for name in sorted(map(name_of, named)):
+            if name not in cluster.hosts:
+                cluster.join(name)
+            elif not _has_joined(cluster[name]):
+                cluster.invite(name)  # its invitation may be for an addition that was truncated
 
     def _isolate_minority(self) -> bool:
         """Cut off as many members as possible, and return False if the majority needs them all."""
@@ -234,3 +238,8 @@ class Recovery:
             for name in cluster.up
         ]
         return f"{failure}: {'; '.join(members)}"
+
+
+def _has_joined(raft: Raft) -> bool:
+    """Return True if a member's own committed chain names it, so that it needs no invitation."""
+    return raft.member in raft.log.roster.at(raft.log.commit_index).keys

@@ -92,3 +92,7 @@ def test_a_minimized_walk_is_short_and_names_only_the_faults_of_its_trace():
         assert shrunk == run_walk(shrunk.seed, shrunk.number, shrunk.steps, is_traced=True)
     assert len(shrunk.trace) < min(60, len(failed.trace))
     assert set(shrunk.faults) == set(re.findall("FAULT (.*?):", "\n".join(shrunk.trace)))
+
+
+def test_a_member_that_is_added_again_after_a_truncation_gets_a_new_invitation():
+    assert run_walk(500440, 1, range(WALKS[1].STEPS), is_traced=False) is None
