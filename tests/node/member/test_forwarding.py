@@ -7,7 +7,7 @@ import pytest
 from bitnexus.node.member import forwarding
 from bitnexus.node.member.forwarding import FORWARDS_PER_PUMP, Forwarding
 from bitnexus.node.member.pending_submissions import PendingSubmissions, Submission
-from bitnexus.node.member.resends import RESEND_US
+from bitnexus.node.member.resends import RESEND_US, Resends
 from bitnexus.node.protocol.outcomes import Wait
 from tests.node.replica_network import transaction
 
@@ -62,11 +62,11 @@ def test_settled_transaction_is_not_sent(follower):
     assert [] == follower.envelopes
 
 
-def test_discarded_transaction_is_not_sent(follower):
+def test_restart_sends_a_transaction_once_that_was_still_queued(follower):
     follower.submit(1)
-    follower.route.discard_unsent()
-    assert not follower.route.flush()
-    assert [] == follower.envelopes
+    Resends(follower.route, follower.pending).restart(0)
+    follower.route.flush()
+    assert [1] == follower.sizes
 
 
 def test_id_that_is_pending_for_another_client_is_sent_once(follower):

@@ -290,3 +290,18 @@ def test_a_hundred_captures_of_wide_holds_are_declined_after_bounded_work(bank, 
     assert bank.decide(pay("bank", "ada", "1")) == ["ok"]
     assert sorted(results(outcomes)) == ["group_declined"] * 99 + ["too_large"]
     assert max(steps) <= 4
+
+
+@pytest.mark.parametrize("taken", [0, 1])
+def test_a_committed_id_makes_both_members_of_a_pair_a_conflict(bank, at, taken):
+    pair = link([pay("bank", "ada", "10"), pay("ada", "shop", "7")])
+    bank.decide(pay("bank", "shop", "100", operation_id=ids_of(pair)[taken]))
+    outcomes = bank.submit(at(bank), *pair)
+    assert [CONFLICT, CONFLICT] == results(outcomes)
+
+
+def test_the_leader_queues_nothing_of_a_forwarded_pair_with_a_committed_id(bank):
+    pair = link([pay("bank", "ada", "10"), pay("ada", "shop", "7")])
+    bank.decide(pay("bank", "shop", "100", operation_id=ids_of(pair)[0]))
+    bank.leader.receive(bank.followers()[0].raft.member, Forward(1, tuple(pair), is_ordered=True))
+    assert 0 == bank.leader.load.queued
