@@ -1,7 +1,8 @@
 """Replicas of one cluster in virtual time, without sockets, disks, threads or clocks.
 
 Messages arrive in order, one hop per step, and saves complete during `settle`. Each member has a
-`MemoryChain` and a dictionary as its index, so a restart loses unsaved state.
+`MemoryChain` and a dictionary as its index, so a restart loses unsaved state. Like the real
+transport, a member accepts messages only from the peers that its own chain names.
 """
 
 import uuid
@@ -202,7 +203,8 @@ class ReplicaNetwork:
         source, target, raw = self._wire.popleft()
         message = decode_message(raw)
         receiver = self.hosts[target].replica
-        if receiver is None or (source, target) in self.cut or self.held(message):
+        is_accepted = receiver is not None and source in receiver.fetching.peers
+        if not is_accepted or (source, target) in self.cut or self.held(message):
             self.lost.append(message)
         else:
             receiver.receive(source, message)
