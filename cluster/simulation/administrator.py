@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from nacl.signing import SigningKey
 
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
+from bitnexus.cluster.simulation.rejoins import Rejoins
 from bitnexus.consensus.membership.changes import Change, ChangeError, ChangeKind, ChangeRefusal
 from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.ready import Role
@@ -50,6 +51,8 @@ class MemberSlot:
 class Administrator:
     def __init__(self, world: Cluster, sites: Sequence[MemberSlot]) -> None:
         self.sites = sites
+        self.rejoins = Rejoins(world)
+        self._adds_read_replicas = world.scenario.conditions.adds_read_replicas
         self.on_change: Callable[[Machine, bytes], None] = lambda _leader, _other: None
         self._queue, self._trace, self._watch = world.queue, world.trace, world.watch
         self._random = world.scenario.stream("administrator")
@@ -58,10 +61,12 @@ class Administrator:
 
     def begin(self) -> None:
         self._queue.after(0, self._look)
+        self.rejoins.poll()
 
     def finish(self) -> None:
         """Switch to fast reconciliation passes, because all faults have ended."""
         self._is_over = True
+        self.rejoins.is_healed = True
         for site in self.sites:
             if site.is_wanted:
                 self._set_up(site)
@@ -78,13 +83,15 @@ class Administrator:
         machines = {site.machine.member: site.machine for site in self.sites}
         if any(machines[member.public_key].listens_at != member.peer for member in wanted):
             return False
+        if any(self.rejoins.source_for(machines[member.public_key]) for member in wanted):
+            return False
         return all(
             site.machine.running.raft.removed_at is not None
             for site in self.sites
             if site.machine.replica is not None
             and site.machine.member in present.ever - present.keys
             and site.machine.listens_at == site.member.peer
-            and self._reaches_member(site.machine)
+            and self.rejoins.reaches_member(site.machine)
         )
 
     def describe(self) -> str:
@@ -142,15 +149,15 @@ class Administrator:
 
     def _look(self) -> None:
         self._switch_off_removed()
-        self._invite_lost()
         self._follow_moves()
         up = [site.machine for site in self.sites if site.machine.replica is not None]
         leaders = [machine for machine in up if machine.running.raft.role is Role.LEADER]
         if up and self._random.random() < 0.1:  # noqa: PLR2004 - sometimes ask a follower
             leaders = up
-        if leaders:
+        is_settled = self._is_over and self.is_settled
+        if leaders and not is_settled:
             self._random.choice(leaders).call(self._ask)
-        delay_us = TIDY_LOOK_US if self._is_over else self._delay_us(LOOK_S)
+        delay_us = TIDY_LOOK_US if self._is_over and not is_settled else self._delay_us(LOOK_S)
         self._queue.after(delay_us, self._look)
 
     def _ask(self, machine: Machine) -> None:
@@ -162,8 +169,12 @@ class Administrator:
         if change.kind is ChangeKind.MOVE and change.member.public_key == machine.member:
             self._transfer_leadership(machine)
             return
+
+        def settled(is_committed: bool) -> None:  # noqa: FBT001 - as `BlockApplier` calls it
+            self._watch.change_settled(machine, block, is_committed=is_committed)
+
         try:
-            machine.running.change_membership(change, self._settled)
+            block = machine.running.change_membership(change, settled)
         except ChangeError as refusal:
             self._trace.coverage[f"changes refused: {refusal.reason}"] += 1
             return
@@ -185,21 +196,20 @@ class Administrator:
                     if site.machine is leader:
                         site.member = leader.running.raft.log.roster.latest.named(site.member.name)
 
-    def _settled(self, is_committed: bool) -> None:  # noqa: FBT001 - as `OpenChanges` calls it
-        outcome = "committed" if is_committed else "lost"
-        self._trace.coverage[f"changes reported as {outcome}"] += 1
-
     def _due(self, membership: Membership) -> list[Change]:
         """Return the safe changes that bring `membership` closer to the desired membership."""
         due = []
         wanted = {site.member.public_key: site.member for site in self.sites if site.is_wanted}
         dead = self._watch.members.dead
+        replicas = {site.machine.member for site in self.sites if site.machine.is_read_replica}
         for member in membership.members:
             ours = wanted.get(member.public_key)
             if member.public_key in dead or ours is None:
                 due.append(Change(ChangeKind.REMOVE, member))
             elif ours != member:
                 due.append(Change(ChangeKind.MOVE, ours))
+            elif member.public_key in membership.learners & replicas:
+                due.append(Change(ChangeKind.PROMOTE, member))
         due += [
             Change(ChangeKind.ADD, site.member)
             for site in self.sites
@@ -241,21 +251,12 @@ class Administrator:
         name = f"{machine.name}-{site.generation}" if has_new_address else site.member.name
         site.member = Member(name, bytes(key.verify_key), peer, http)
         index = self._watch.committed[-1].index
-        machine.set_up(key, seeds=self._invitation(), seeds_index=index, bind=peer)
+        seeds = {member.public_key: member for member in self._watch.members.present.members}
+        machine.set_up(key, seeds=seeds, seeds_index=index, bind=peer)
+        machine.is_read_replica = self._adds_read_replicas
         self._trace.line(self._queue.now_us, f"{machine.name} is reinitialized as {name}")
         delay_us = 0 if self._is_over else self._random.randrange(MICROS_PER_SECOND)
         self._queue.after(delay_us, partial(_start, machine))
-
-    def _invitation(self) -> dict[bytes, Member]:
-        return {member.public_key: member for member in self._watch.members.present.members}
-
-    def _reaches_member(self, machine: Machine) -> bool:
-        present = self._watch.members.present.members
-        return any(
-            machine.peers.get(member.public_key) == member.peer
-            for member in present
-            if member.public_key not in self._watch.members.dead
-        )
 
     def _switch_off_removed(self) -> None:
         """Shut down each removed node a while after its removal has committed."""
@@ -268,25 +269,6 @@ class Administrator:
                 site.switch_off_us = now_us + self._delay_us(LINGER_S)
             elif now_us >= site.switch_off_us and not self._is_over:
                 self._give_up(site, "decommissioned")
-
-    def _invite_lost(self) -> None:
-        """Give new seed addresses to a node that cannot reach any member, or reinitialize it."""
-        present = self._watch.members.present
-        for site in self.sites:
-            machine = site.machine
-            if machine.replica is None or machine.member not in present.keys:
-                continue
-            if len(present.keys) == 1 or self._reaches_member(machine):
-                continue
-            self._trace.coverage["nodes that could not reach any member"] += 1
-            invitation = self._invitation()
-            index = self._watch.committed[-1].index
-            if machine.seeds != invitation or machine.seeds_index < index:
-                machine.invite(invitation, index)
-                self._restart(machine)
-            elif self._watch.members.is_survivable({machine.member}):
-                self._give_up(site, "replaced by the operator")
-                self._set_up(site)
 
     def _follow_moves(self) -> None:
         """Restart each moved node on the address that its peers use for it.

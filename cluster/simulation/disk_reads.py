@@ -32,6 +32,7 @@ IO_US: Final = 2_000
 """The longest duration of a read or a repair."""
 SCRUB_US: Final = 50_000
 """The interval between two steps of the scrubber."""
+SCRUB_REST_US: Final = 500_000
 SCRUB_BYTES: Final = 4_096
 CHECK_SIGNED_ONCE: Final = lru_cache(maxsize=10_000)(check_signed)
 """A cached signature check, because every machine scrubs the same few blocks repeatedly."""
@@ -65,7 +66,7 @@ class DiskReads:
         self._random = random
         self._later = later
 
-    def start(self) -> None:
+    def start(self, *, scrubs_intact_chain: bool) -> None:
         """Start scrubbing the chain from genesis, until the machine crashes."""
         scrubber = Scrubber(
             self._machine.chain,
@@ -74,7 +75,14 @@ class DiskReads:
             on_rows=lambda _rows: None,
             check_signature=CHECK_SIGNED_ONCE,
         )
-        self._later(SCRUB_US, partial(self._scrub, scrubber))
+
+        def scrub() -> None:
+            has_work = scrubs_intact_chain or bool(self._machine.chain.damaged)
+            if has_work and not self._machine.is_paused:
+                scrubber.step(SCRUB_BYTES)
+            self._later(SCRUB_US if has_work else SCRUB_REST_US, scrub)
+
+        self._later(SCRUB_US, scrub)
 
     def begin(self, effects: Effects) -> None:
         """Start the block reads and repairs that the driver requested."""
@@ -126,8 +134,3 @@ class DiskReads:
             self._watch.repaired(self._machine, block)
         repair = self._machine.running.block_repair
         self._machine.call(lambda _: repair.written(block.index, is_repaired=is_repaired))
-
-    def _scrub(self, scrubber: Scrubber) -> None:
-        if not self._machine.is_paused:
-            scrubber.step(SCRUB_BYTES)
-        self._later(SCRUB_US, partial(self._scrub, scrubber))

@@ -9,8 +9,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import StrEnum, unique
+from functools import cached_property
 from random import Random
 from typing import TYPE_CHECKING, Final
+
+from bitnexus.cluster.simulation.conditions import Conditions, draw_conditions
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -20,6 +23,7 @@ if TYPE_CHECKING:
 MICROS_PER_SECOND: Final = 1_000_000
 WARM_UP_S: Final = 1.0
 """Enough time for the first election and the format switch."""
+WARM_UP_ROUND_TRIPS: Final = 6
 
 
 @unique
@@ -128,8 +132,8 @@ _IN_EVERY_SUBSET: Final = _PROGRESS | {
     SimulatedFault.FORGERY: 0.05,
     SimulatedFault.SHORT_APPEND: 0.2,
     SimulatedFault.OLD_MESSAGES: 0.8,
-    SimulatedFault.DEPOSED_LEADER: 8.0,
-    SimulatedFault.OUTAGE: 0.25,
+    SimulatedFault.DEPOSED_LEADER: 16.0,
+    SimulatedFault.OUTAGE: 0.12,
     SimulatedFault.LOST_ANSWER: 0.02,
 }
 _FAMILIES: Final = (
@@ -192,11 +196,11 @@ REACHES_MEMBERS: Final = frozenset(
 )
 """The faults that require a simulated administrator."""
 _SWARM: Final = (0.0, 0.3, 1.0, 1.0, 1.0, 2.0)
-_SWARM_PER_MINUTE: Final = (30, 60, 120)
+_SWARM_PER_MINUTE: Final = (45, 90, 180)
 """The choices for the total rate of the faults that a seed of the profile `swarm` selects."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Scenario:
     """The complete definition of a simulation. `without` removes faults from the profile."""
 
@@ -220,12 +224,22 @@ class Scenario:
     """True if each start of a node draws the sizes of its block cache and its transfer cache."""
     varies_requests: bool = False
     """True if clients also send one id concurrently, and pay with a `VariedTeller`."""
+    varies_conditions: bool = False
+    """True if the seed draws the `conditions`."""
+
+    @cached_property
+    def conditions(self) -> Conditions:
+        if not self.varies_conditions:
+            return Conditions()
+        has_groups = self.workload in {"payments", "mixed"}
+        return draw_conditions(self.stream("conditions"), has_groups=has_groups)
 
     @property
     def warm_up_s(self) -> float:
         """The time that precedes the `seconds` of faults. Only single messages fail in it."""
         must_wait = self.workload != "records" and self.profile != "calm" and not self.plan
-        return WARM_UP_S if self.switches_first and must_wait else 0.0
+        travel_s = WARM_UP_ROUND_TRIPS * self.conditions.round_trip_us / MICROS_PER_SECOND
+        return WARM_UP_S + travel_s if self.switches_first and must_wait else 0.0
 
     @property
     def end_us(self) -> int:
@@ -238,6 +252,10 @@ class Scenario:
 
     def rates(self) -> dict[SimulatedFault, float]:
         """Return this seed's rate for each fault in the profile."""
+        return dict(self._rates)
+
+    @cached_property
+    def _rates(self) -> dict[SimulatedFault, float]:
         profile = self._subset() if self.profile == "swarm" else PROFILES[self.profile]
         mixture = {}
         for kind, rate in profile.items():

@@ -119,6 +119,7 @@ class Machine:
         self.bind = self.listens_at = ""
         self.seeds: Mapping[MemberId, Member] = {}
         self.seeds_index = 0
+        self.is_read_replica = False
         self.peers: dict[MemberId, str] = {}
         self.replica: Replica | None = None
         self.lookup: Lookup | None = None
@@ -219,18 +220,23 @@ class Machine:
             seeds_index=self.seeds_index,
         )
         self._world.booted(self)
-        self.driver = Driver(self.replica, self, Admission(wait_us=QUEUE_WAIT_US))
+        block_transactions = self._world.limits.block_transactions
+        admission = Admission(wait_us=QUEUE_WAIT_US, block_transactions=block_transactions)
+        self.driver = Driver(self.replica, self, admission)
         self.driver.start()
         self._connect_peers()
         self._note(b"start", "starts")
         self._world.watch.started(self)
-        self.reads.start()
+        self.reads.start(scrubs_intact_chain=self._world.scenario.conditions.scrubs_intact_chains)
         self._check_disk_space()
 
     def _make_raft(self, random: Random) -> Raft:
         """Create the Raft core, which reads the membership blocks and the uncommitted tail."""
         return Raft(
-            config=RaftConfig(),
+            config=RaftConfig(
+                is_read_replica=self.is_read_replica,
+                max_append_bytes=self._world.scenario.conditions.max_append_bytes,
+            ),
             member=self.member,
             cluster_id=self._world.genesis.hash,
             sealer=Sealer(self.key, self._world.genesis.hash, random),
@@ -315,10 +321,11 @@ class Machine:
             return
         self._note(b"resume", "resumes after a pause")
         # As on a real event loop, expired timers fire before the sockets are read.
+        overdue = len(self._overdue)
         queued, self._overdue, self._inbox = [*self._overdue, *self._inbox], [], []
-        for action in queued:
+        for position, action in enumerate(queued):
             if life == self.life:
-                self._iterate(action)
+                self._iterate(action, is_callback=position < overdue)
 
     # Inputs
 
@@ -365,6 +372,7 @@ class Machine:
     def _receive(self, source: MemberId, raw: bytes) -> None:
         if source not in self.peers:  # the real transport rejects unknown keys too
             self._world.trace.coverage["messages from unknown peers"] += 1
+            self._world.watch.on_event("a refused key", self)
             return
         self._world.trace.event(self._queue.now_us, self.name, raw)
         message = decode_message(raw)
@@ -402,7 +410,7 @@ class Machine:
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         delay_us = self._random.randrange(TURN_US) if self._random.random() < BUSY else 0
-        self._queue.after(delay_us, partial(self._fire, self.life, _Timer(), callback))
+        self._queue.after(delay_us, partial(self._fire, self.life, None, callback))
 
     def call_later(self, delay_us: int, callback: Callable[[], None]) -> _Timer:
         timer = _Timer()
@@ -423,18 +431,21 @@ class Machine:
         assert self._output is not None, "the driver runs only within an iteration"
         self._output.effects = effects
 
-    def _fire(self, life: int, timer: _Timer, callback: Callable[[], None]) -> None:
-        if life != self.life or timer.is_cancelled:
+    def _fire(self, life: int, timer: _Timer | None, callback: Callable[[], None]) -> None:
+        if life != self.life or (timer is not None and timer.is_cancelled):
             return
         if self.is_paused:
             self._overdue.append(callback)
         else:
-            self._iterate(callback)
+            self._iterate(callback, is_callback=True)
 
     # One event-loop iteration
 
-    def _iterate(self, action: Callable[[], object]) -> None:
-        """Run `action`, emit its output, and check the invariants."""
+    def _iterate(self, action: Callable[[], object], *, is_callback: bool = False) -> None:
+        """Run `action`, emit its output, and check the invariants.
+
+        A callback of the driver changes the replica only if it pumps.
+        """
         if self._output is not None:  # a step of the iteration in progress
             action()
             return
@@ -444,7 +455,8 @@ class Machine:
         if log.commit_index > applied_index and self._crashes_at(Boundary.COMMITTED):
             return
         may_skip_pump = (
-            not self._has_other_input
+            is_callback
+            and not self._has_other_input
             and replica.awaits_others
             and replica.wake_us() > self.clock.mono_us()
         )
@@ -456,6 +468,8 @@ class Machine:
             return
         finally:
             self._output = None
+        if is_callback and output.effects is None:
+            return
         if output.effects is not None:
             self._has_other_input = output.effects.more
             if may_skip_pump and not _has_sealed_expiry(log, last_index):

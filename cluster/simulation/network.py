@@ -1,7 +1,7 @@
 """The simulated network, which can delay, duplicate, reorder, replay and drop messages.
 
 Without faults, each channel preserves order, as TCP does. Cuts may overlap, and a link reopens when
-its last cut ends.
+its last cut ends. The run's `Conditions` set the round trip and the bandwidth.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.simulation.faults import SimulatedFault
+from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -30,6 +30,8 @@ REMEMBERED: Final = 400
 
 LONGEST_QUEUE_US: Final = 1_000_000
 """The longest wait on a bandwidth-limited link. Messages that would wait longer are dropped."""
+NEAR: Final = 0.25
+"""The share of pairs of machines whose round trip is a tenth of the run's round trip."""
 
 Link = tuple[int, int]
 
@@ -66,7 +68,16 @@ class Network:
         self._hindered = scenario.stream("hindered links")
         self._last_due: dict[tuple[int, int, Channel], int] = {}
         self._old: deque[tuple[int, int, bytes]] = deque(maxlen=REMEMBERED)
-        self.repeated = False
+        self._scenario = scenario
+        self._conditions = scenario.conditions
+        self._one_way_us: dict[Link, int] = {}
+        self._severed = scenario.stream("severed links")
+        self._severed_us: dict[Link, int] = {}
+        """The messages that were sent on a link up to this time no longer arrive."""
+        self.is_reliable = False
+        """While True, no fault affects a single message."""
+        self.repeated: set[bytes] = set()
+        """The messages that may have arrived more than once."""
         self.delayed: Counter[Link] = Counter()
         """The number of messages that slow links have delayed or dropped."""
         self.rewrites: dict[SimulatedFault, Callable[[int, bytes], bytes | None]] = {}
@@ -101,6 +112,22 @@ class Network:
     def is_cut(self, source: int, target: int) -> bool:
         return (source, target) in self._cuts
 
+    def one_way_us(self, source: int, target: int) -> int:
+        """Return the delay that the distance between two machines adds to a message."""
+        if (source, target) not in self._one_way_us:
+            random = self._scenario.stream(f"distance {sorted((source, target))}")
+            divisor = 20 if random.random() < NEAR else 2
+            self._one_way_us[source, target] = self._conditions.round_trip_us // divisor
+        return self._one_way_us[source, target]
+
+    def crashed(self, source: int, target: int) -> None:
+        """Sometimes drop the messages that a crashed machine still has in flight to a distant peer.
+
+        A broadcast just before the crash then reaches only some of the peers.
+        """
+        if self.one_way_us(source, target) and self._severed.getrandbits(1):
+            self._severed_us[source, target] = self._queue.now_us
+
     def send(self, source: int, target: int, channel: Channel, raw: bytes) -> None:
         """Schedule the delivery of a message, applying the active faults."""
         if (source, target) in self._cuts:
@@ -118,24 +145,26 @@ class Network:
         if late_us is None:
             self._trace.coverage["messages dropped by a full link queue"] += 1
             return
-        due_us = self._due_us(source, target, channel, late_us)
-        self._queue.at(due_us, partial(self._arrive, source, target, raw))
+        due_us = self._due_us((source, target, channel), late_us, len(raw))
+        arrive = partial(self._arrive, source, target, raw, self._queue.now_us)
+        self._queue.at(due_us, arrive)
         if self._happens(SimulatedFault.DUPLICATE):
-            self.repeated = True
+            self.repeated.add(raw)
             again_us = due_us + int(LATE_US * self._draws[SimulatedFault.DUPLICATE].random() ** 3)
-            self._queue.at(again_us, partial(self._arrive, source, target, raw))
+            self._queue.at(again_us, arrive)
         if SimulatedFault.REPLAY in self._rates:
             self._replay(source, target, raw)
 
-    def _due_us(self, source: int, target: int, channel: Channel, late_us: int) -> int:
+    def _due_us(self, wire: tuple[int, int, Channel], late_us: int, size: int) -> int:
         draw = self._random.random()
+        late_us += self.one_way_us(wire[0], wire[1])
         due_us = self._queue.now_us + MIN_DELAY_US + int(draw * draw * JITTER_US) + late_us
         if self._happens(SimulatedFault.DELAY):
             due_us += self._draws[SimulatedFault.DELAY].randrange(LATE_US)
-        wire = (source, target, channel)
         if self._happens(SimulatedFault.REORDER):
             return due_us + self._draws[SimulatedFault.REORDER].randrange(LATE_US // 10)
         due_us = max(due_us, self._last_due.get(wire, 0))
+        due_us += int(size * MICROS_PER_SECOND / self._conditions.bytes_per_s)
         self._last_due[wire] = due_us
         return due_us
 
@@ -159,15 +188,18 @@ class Network:
         """Remember this message, and sometimes deliver an old message again."""
         self._old.append((source, target, raw))
         if self._happens(SimulatedFault.REPLAY):
-            self.repeated = True
             random = self._draws[SimulatedFault.REPLAY]
             old = random.choice(self._old)
+            self.repeated.add(old[-1])
             delay_us = random.randrange(10 * LATE_US)
-            self._queue.after(delay_us, partial(self._arrive, *old))
+            self._queue.after(delay_us, partial(self._arrive, *old, self._queue.now_us))
 
-    def _arrive(self, source: int, target: int, raw: bytes) -> None:
-        if (source, target) in self._cuts:
+    def _arrive(self, source: int, target: int, raw: bytes, sent_us: int) -> None:
+        link = source, target
+        if link in self._cuts:
             self._trace.coverage["messages cut off"] += 1
+        elif sent_us <= self._severed_us.get(link, -1):
+            self._trace.coverage["messages lost with their sender"] += 1
         else:
             self._deliver(source, target, raw)
 
@@ -179,4 +211,4 @@ class Network:
 
     def _happens_quietly(self, kind: SimulatedFault) -> bool:
         rate = self._rates.get(kind, 0.0)
-        return rate > 0.0 and self._draws[kind].random() < rate
+        return rate > 0.0 and not self.is_reliable and self._draws[kind].random() < rate

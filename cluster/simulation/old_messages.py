@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.simulation.faults import SimulatedFault
-from bitnexus.consensus.messages import Forward, decode_message
+from bitnexus.consensus.messages import decode_message
 
 if TYPE_CHECKING:
     from bitnexus.cluster.simulation.machine import Cluster, Machine
@@ -47,5 +47,5 @@ class OldMessages:
             new.append(raw)
         if old := self._old.get(machine.member, {}).get((source, kind)):
             self._world.trace.count_fault(self._world.queue.now_us, SimulatedFault.OLD_MESSAGES)
-            self._world.network.repeated |= kind is Forward
+            self._world.network.repeated.add(source + machine.member + old[0])
             machine.receive(source, old.pop(0))

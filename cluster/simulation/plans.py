@@ -114,12 +114,12 @@ class RunSize(NamedTuple):
 
 
 RUN_SIZES: Final = (
-    RunSize(46, "records", (3, 3, 3, 3, 4, 5), (1, 2, 3), 8.0),
+    RunSize(52, "records", (3, 3, 3, 3, 4, 5), (1, 2, 3), 6.0),
     RunSize(3, "records", (5, 7), (6,), 10.0),
     RunSize(1, "records", (3, 5), (3,), 60.0),
-    RunSize(4, "accounts", (3,), (1,), 3.0),
-    RunSize(42, "payments", (3,), (1,), 3.0),
-    RunSize(4, "mixed", (3, 3, 5), (1, 2), 2.0),
+    RunSize(4, "accounts", (3,), (1,), 2.4),
+    RunSize(36, "payments", (3,), (1,), 2.4),
+    RunSize(4, "mixed", (3, 3, 5), (1, 2), 1.5),
 )
 """Most runs are small, because they reach far more elections and truncations per CPU second."""
 SWITCHES_FIRST: Final = 0.85
@@ -140,6 +140,7 @@ def from_seed(seed: int) -> Scenario:
         abandons_writes=bool(random.getrandbits(1)),
         varies_caches=True,
         varies_requests=True,
+        varies_conditions=True,
     )
 
 

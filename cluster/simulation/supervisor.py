@@ -35,9 +35,11 @@ class Supervisor:
         delay_us = int(self._random.expovariate(1.0) * self.mean_s * MICROS_PER_SECOND)
         self._queue.after(delay_us + MIN_RESTART_US, partial(self.start, machine))
         for other in self.up():
-            if not self._network.is_cut(machine.number, other.number):
-                hint = partial(other.hint_unreachable, machine.member)
-                self._queue.after(self._random.randrange(DISCONNECT_US), hint)
+            link = machine.number, other.number
+            self._network.crashed(*link)
+            if not self._network.is_cut(*link):
+                delay_us = self._network.one_way_us(*link) + self._random.randrange(DISCONNECT_US)
+                self._queue.after(delay_us, partial(other.hint_unreachable, machine.member))
 
     def start(self, machine: Machine) -> None:
         """Start a machine, unless it is running or a fault holds it down."""
@@ -46,7 +48,8 @@ class Supervisor:
         machine.start()
         for other in self.up():
             if other is not machine:
-                self._queue.after(RECONNECT_US, partial(other.hint_reachable, machine.member))
+                delay_us = self._network.one_way_us(machine.number, other.number) + RECONNECT_US
+                self._queue.after(delay_us, partial(other.hint_reachable, machine.member))
 
     def hold(self, machine: Machine) -> None:
         """Prevent restarts of a machine until the matching `release`."""

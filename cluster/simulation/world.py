@@ -1,14 +1,16 @@
 """One simulation: a cluster, its clients and its nemesis on one event queue.
 
 `simulate` injects faults for the scenario's duration, then heals everything and checks liveness:
-every node must serve a read and commit a write within five seconds, and all heads must converge. No
-request may stay pending, each former leader must be able to lead again, and every retry must have
-an outcome. Some runs add a long outage (`outages.py`). A violated invariant or an exception in the
-production code ends the run as a violation.
+every node must serve a read and commit a write within five seconds, or later on a slow network, and
+all heads must converge. No request may stay pending, each former leader must be able to lead again,
+and every retry must have an outcome. Some runs add a long outage (`outages.py`). A violated
+invariant or an exception in the production code ends the run as a violation.
 """
 
 from __future__ import annotations
 
+import gc
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final
@@ -21,16 +23,17 @@ from bitnexus.cluster.checker.check import Write, WriteOutcome, check_history
 from bitnexus.cluster.simulation.administrator import Administrator, MemberSlot
 from bitnexus.cluster.simulation.bank_clients import BankClients, MixedClients, PaymentClients
 from bitnexus.cluster.simulation.clients import Clients
-from bitnexus.cluster.simulation.deposed_leader import depose_healthy_leader
 from bitnexus.cluster.simulation.events import WALL_US, EventQueue
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, REACHES_MEMBERS, SimulatedFault
 from bitnexus.cluster.simulation.forgery import forge_blocks, shorten_append
+from bitnexus.cluster.simulation.known_signatures import remember_signatures
 from bitnexus.cluster.simulation.machine import Machine
 from bitnexus.cluster.simulation.nemesis import Nemesis
 from bitnexus.cluster.simulation.network import Network
 from bitnexus.cluster.simulation.old_messages import OldMessages
 from bitnexus.cluster.simulation.outages import maybe_run_outage
 from bitnexus.cluster.simulation.record import Trace
+from bitnexus.cluster.simulation.rejoins import REJOIN_S
 from bitnexus.cluster.simulation.strikes import POLL_US, find_leader, request_transfer
 from bitnexus.cluster.simulation.stuck import describe_nodes
 from bitnexus.cluster.simulation.watch import Watch
@@ -38,6 +41,7 @@ from bitnexus.consensus.accounts.operations import PAYMENTS_FORMAT
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.log import WINDOW_BLOCKS
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
+from bitnexus.consensus.messages import Forward, decode_message
 from bitnexus.node.member.books import CACHED_ACCOUNTS, READ_US, WORK_PER_PUMP_US
 from bitnexus.node.member.effects import Load
 from bitnexus.node.member.expiries import SLICE_US, TIME_PER_WORK
@@ -48,7 +52,7 @@ from bitnexus.storage.errors import StorageError
 from bitnexus.storage.index.subjects import ACCOUNT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from bitnexus.cluster.simulation.faults import Scenario
     from bitnexus.cluster.simulation.members_watch import Watched
@@ -118,11 +122,24 @@ def simulate(scenario: Scenario, *, readable: bool = False) -> Result:
     world = World(scenario, readable=readable)
     violation = None
     try:
-        world.run()
+        with remember_signatures(), _no_garbage_collection():
+            world.run()
     except FAILURES as error:
         violation = f"{type(error).__name__}: {error}"
         world.trace.line(world.queue.now_us, f"VIOLATION {violation}")
     return world.result(violation)
+
+
+@contextmanager
+def _no_garbage_collection() -> Iterator[None]:
+    """Suspend the cycle collector, which would traverse a run's live objects many times."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 class World:
@@ -140,7 +157,8 @@ class World:
         # Some seeds use a queue small enough for clients to fill.
         has_accounts = scenario.workload != "records"
         choices = (QueueLimits(), QueueLimits(), SMALL_QUEUE, *[SHORT_OF_BYTES] * has_accounts)
-        self.limits = scenario.stream("world").choice(choices)
+        self.limits = scenario.conditions.small_blocks or scenario.stream("world").choice(choices)
+        self._slack_s = scenario.conditions.slack_s
         # Some seeds make reads of accounts miss the cache, exceed the budget or miss the index.
         random = scenario.stream("books")
         cached, work_us = (
@@ -296,8 +314,6 @@ class World:
         if self._has_administrator:
             self._settle_members()
         self._probe_members()
-        if depose_healthy_leader(self):
-            self._probe_members()
         self._settle_accounts()
         # A lost message is resent after a delay that can be as long as the faults have lasted.
         self._settle_requests(PROGRESS_S + 2 * self.queue.now_us // MICROS_PER_SECOND)
@@ -312,7 +328,7 @@ class World:
     def _probe_members(self) -> None:
         """Check that every node serves reads and writes, and that all heads converge."""
         members = self._members()
-        end_us = self.queue.now_us + PROGRESS_S * MICROS_PER_SECOND
+        end_us = self.queue.now_us + (PROGRESS_S + self._slack_s) * MICROS_PER_SECOND
         # Probe reads first, because a read must not depend on a new write.
         self.clients.probe(members)
         self.queue.run_until(end_us, stop=lambda: not self.clients.probes_open)
@@ -321,15 +337,16 @@ class World:
         self.queue.run_until(end_us, stop=lambda: not self.clients.probes_open)
         self._check_probes("commit")
         settled_us = end_us + SETTLE_S * MICROS_PER_SECOND
-        self.queue.run_until(settled_us, stop=lambda: len(self._heads()) == 1)
-        assert len(self._heads()) == 1, self._stuck("the nodes' heads still differ after healing")
+        has_converged = partial(_have_converged, members, len(self.watch.committed))
+        self.queue.run_until(settled_us, stop=has_converged)
+        assert has_converged(), self._stuck("the nodes' heads still differ after healing")
         self.queue.run_until(settled_us, stop=lambda: not self._damaged())
         assert not self._damaged(), self._stuck("blocks are still damaged after healing")
 
     def _check_probes(self, what: str) -> None:
         names = ", ".join(self.clients.probes_open)
         assert not names, self._stuck(
-            f"no {what} at some node {PROGRESS_S} s after healing ({names})"
+            f"no {what} at some node {PROGRESS_S + self._slack_s} s after healing ({names})"
         )
 
     def _stuck(self, failure: str) -> str:
@@ -340,18 +357,19 @@ class World:
         watch, queue = self.watch, self.queue
         idle_us = queue.now_us + SETTLE_S * MICROS_PER_SECOND
         due_us = max(WALL_US + idle_us, watch.committed[-1].timestamp_us)
-        end_us = idle_us + self._flush_us + EXPIRY_S * MICROS_PER_SECOND
+        end_us = idle_us + self._flush_us + (EXPIRY_S + self._slack_s) * MICROS_PER_SECOND
         self._flush_us = FLUSH_US // 4  # the indexer writes a random part of the last blocks
         wanted = self.clients.chain_format
-        # With a reduced budget, each hold can need its own slice and the pause after that slice.
+        # With a reduced budget, each hold can need its own slice, pause and block.
         _, work_us = self._books_limits
-        per_hold_us = SLICE_US * TIME_PER_WORK if work_us < WORK_PER_PUMP_US else 0
+        block_us = SLICE_US * TIME_PER_WORK + self.scenario.conditions.round_trip_us
+        per_hold_us = block_us if work_us < WORK_PER_PUMP_US else 0
         backlog = 0
         while (overdue := watch.replay.overdue(due_us)) or watch.chain_format < wanted:
             backlog = max(backlog, len(overdue))
             if queue.now_us >= end_us + backlog * per_hold_us:
                 break
-            queue.run_until(queue.now_us + FLUSH_US)
+            queue.run_until(queue.now_us + self._flush_us)
         assert watch.chain_format == wanted, self._stuck(
             "the chain format is not switched after healing"
         )
@@ -407,6 +425,7 @@ class World:
     def _await(
         self, is_done: Callable[[], bool], failure: Callable[[], str], within_s: int = PROGRESS_S
     ) -> None:
+        within_s += self._slack_s
         end_us = self.queue.now_us + within_s * MICROS_PER_SECOND
         while not is_done():
             assert self.queue.now_us < end_us, self._stuck(
@@ -417,10 +436,12 @@ class World:
     def _settle_members(self) -> None:
         """Check that the membership converges to the administrator's desired membership."""
         self.administrator.finish()
-        end_us = self.queue.now_us + SETTLE_MEMBERS_S * MICROS_PER_SECOND
-        self.queue.run_until(end_us, stop=lambda: self.administrator.is_settled)
+        within_s = SETTLE_MEMBERS_S + REJOIN_S + self._slack_s
+        end_us = self.queue.now_us + within_s * MICROS_PER_SECOND
+        while not self.administrator.is_settled and self.queue.now_us < end_us:
+            self.queue.run_until(self.queue.now_us + POLL_US)
         assert self.administrator.is_settled, self._stuck(
-            f"the membership has not converged {SETTLE_MEMBERS_S} s after healing "
+            f"the membership has not converged {within_s} s after healing "
             f"({self.administrator.describe()})"
         )
 
@@ -436,26 +457,48 @@ class World:
             if machine.replica is not None and (damaged := machine.replica.block_repair.damaged)
         }
 
-    def _heads(self) -> set[tuple[int, bytes]]:
-        heads = set()
-        for machine in self._members():
-            log = machine.running.raft.log
-            heads |= {(log.applied_index, log.hash_at(log.applied_index))}
-            heads |= {(log.last_index, log.last_tip.hash)}
-        return heads
-
     def _check_history(self) -> None:
-        for call in self.clients.history if self.network.repeated else ():
-            if isinstance(call, Write) and call.outcome is WriteOutcome.REFUSED:
-                call.outcome = WriteOutcome.UNKNOWN  # a later replay may have delivered it again
+        repeated = self._ids_forwarded_twice()
+        for call in self.clients.history:
+            if (
+                isinstance(call, Write)
+                and call.outcome is WriteOutcome.REFUSED
+                and call.id in repeated
+            ):
+                call.outcome = WriteOutcome.UNKNOWN
         self.watch.replay.check_calls(self.clients.history)
         breaches = self.watch.tally.breaches + check_history(
             self.clients.history, self.watch.entries
         )
         assert not breaches, f"{len(breaches)} history violations, starting with {breaches[0]}"
 
+    def _ids_forwarded_twice(self) -> set[bytes]:
+        """Return the ids in the forwards that the network has repeated.
+
+        A leader may refuse one copy and accept the other. The real transport repeats no message.
+        """
+        messages = (decode_message(framed[HEAD_BYTES:]) for framed in self.network.repeated)
+        return {
+            transaction_id(raw)
+            for message in messages
+            if isinstance(message, Forward)
+            for raw in message.transactions
+        }
+
     def _columns(self) -> list[str]:
         return [_column(machine) for machine in self.machines]
+
+
+def _have_converged(members: list[Machine], next_index: int) -> bool:
+    """Return whether all members have applied the same head, or all have applied `next_index`.
+
+    Distant members never have the same head while the leader keeps sealing expiries.
+    """
+    logs = [machine.running.raft.log for machine in members]
+    if all(log.applied_index >= next_index for log in logs):
+        return True
+    is_applied = all(log.applied_index == log.last_index for log in logs)
+    return is_applied and len({log.last_tip.hash for log in logs}) == 1
 
 
 def _is_idle(machine: Machine, ids: list[bytes]) -> bool:

@@ -55,6 +55,8 @@ class PaymentTeller(Teller):
         """If False, the teller draws only requests that format 2 can hold."""
         self.adds_zeros = False
         """If True, some follow-ups have a posting of zero, which only format 4 ignores."""
+        self.max_group_operations = MAX_GROUP_OPERATIONS
+        """The size of the largest group that a block can hold. It must be at least 5."""
         self._restrictions: deque[tuple[str, str]] = deque()
         self._last = _Original(self._new_id(), [("bank", "ada")], is_hold=True)
         """The newest transfer, which may be in flight or in the same group."""
@@ -111,6 +113,8 @@ class PaymentTeller(Teller):
 
     def _oversized_group(self) -> list[BankRequest]:
         """Return a group that would change more than 1,000 account states."""
+        if self.max_group_operations < MAX_GROUP_OPERATIONS:
+            return self._group()
         postings = [line for name in _STALLS for line in postings_between("bank", name, "1")]
         members = [BankRequest(self._new_id(), "open", one, ACCOUNTS["bank"]) for one in _STALLS]
         while len(members) < MAX_GROUP_OPERATIONS:

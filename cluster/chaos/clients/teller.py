@@ -165,13 +165,13 @@ class Teller:
     def hold_burst(self, batch_limit: int) -> list[list[BankRequest]]:
         """Return holds with the same duration, in batches of at most `batch_limit`."""
         size, hold_s = self._random.choice(_BURST_SIZES), self._random.choice((1, 1, 2))
-        holds = [
-            self._transfer(
-                postings_between(BURST_PAYER, _BURST_PAYEE, self._amount()), hold_s=hold_s
-            )
-            for _ in range(size)
-        ]
+        holds = [self.hold(hold_s) for _ in range(size)]
         return [holds[start : start + batch_limit] for start in range(0, size, batch_limit)]
+
+    def hold(self, hold_s: int) -> BankRequest:
+        """Return a hold between the accounts of `burst_accounts`."""
+        postings = postings_between(BURST_PAYER, _BURST_PAYEE, self._amount())
+        return self._transfer(postings, hold_s=hold_s)
 
     def _draw(self) -> list[BankRequest]:
         unopened = [name for name in ACCOUNTS if name not in self.versions]

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from bitnexus.cluster.simulation.campaign import KEY_STATES
-from bitnexus.cluster.simulation.faults import PROFILES, Scenario
+from bitnexus.cluster.simulation.faults import PROFILES, Scenario, SimulatedFault
 from bitnexus.cluster.simulation.plans import from_seed
 from bitnexus.cluster.simulation.world import WORKLOADS, World, simulate
 from bitnexus.consensus.accounts import sources
@@ -16,16 +16,18 @@ from bitnexus.consensus.messages import AppendReply
 from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.reads import ForwardedReads
 from bitnexus.consensus.ready import NEVER_US
+from bitnexus.node.member.apply import BlockApplier
 from bitnexus.node.member.block_repair import BlockRepair
 from bitnexus.node.member.books import MemberBooks
 from bitnexus.node.member.deduplication import Deduplicator
 from bitnexus.node.member.expiries import ExpirySchedule
+from bitnexus.node.member.intake import Intake
 from bitnexus.node.member.recorded_retries import RecordedRetries
 from bitnexus.node.member.replica import Replica
 from bitnexus.node.member.submissions import Submissions
 from bitnexus.node.member.transfer_cache import TransferCache
 from tests.cluster.simulation.defects import Defect, replaced
-from tests.cluster.simulation.plants import reads_by_lease
+from tests.cluster.simulation.plants import reads_by_lease, refuses_what_fills
 
 
 def waits_for_all(right):
@@ -97,21 +99,31 @@ def overlooks_shared_ids(right):
     return queue_whole
 
 
+def reports_every_change_as_committed(right):
+    return lambda self, block, on_settled: right(self, block, lambda _: on_settled(True))
+
+
 DOES_NOTHING = replaced(lambda *_: None)
 PLANTS = {
-    "in 15 s without node": (2, Leadership, "next_commit_index", waits_for_all),
+    "in 15 s without node": (9, Leadership, "next_commit_index", waits_for_all),
     "no majority confirmed it": (0, Leadership, "_confirm_reads", reads_by_lease),
-    "no leadership transfer": (0, Leadership, "_send_timeout_now", replaced(lambda *_, **__: [])),
-    "a retry has no outcome": (0, RecordedRetries, "settle", DOES_NOTHING),
-    "that its leader lacks": (10, Raft, "_send", acknowledges_own_tail),
-    "is still pending": (0, Deduplicator, "__init__", keeps_ids),
-    "is due, but still open": (4, MemberBooks, "reset_expiries", DOES_NOTHING),
-    "lacks the last follow-up": (4, TransferCache, "add", evicts_follow_ups_first),
+    "no leadership transfer": (5, Leadership, "_send_timeout_now", replaced(lambda *_, **__: [])),
+    "a retry has no outcome": (2, RecordedRetries, "settle", DOES_NOTHING),
+    "that its leader lacks": (32, Raft, "_send", acknowledges_own_tail),
+    "is still pending": (9, Deduplicator, "__init__", keeps_ids),
+    "is due, but still open": (10, MemberBooks, "reset_expiries", DOES_NOTHING),
+    "lacks the last follow-up": (10, TransferCache, "add", evicts_follow_ups_first),
     "still leads after": (17, Raft, "_transfer_leadership_at_once", stays_after_removal),
     "a stale read at .*: index": (3, ForwardedReads, "__init__", repeats_read_tokens),
-    "wrong period lock": (7, Tail, "move_to", keeps_lock),
-    "but the model gives": (4, sources, "_steps", stops_at_64_bits),
+    "wrong period lock": (57, Tail, "move_to", keeps_lock),
+    "but the model gives": (29, sources, "_steps", stops_at_64_bits),
     "has no response": (4, Submissions, "_accept_in_bulk", overlooks_shared_ids),
+    "as committed, which contradicts the chain": (
+        17,
+        BlockApplier,
+        "watch_change",
+        reports_every_change_as_committed,
+    ),
     # Two backoffs that outlast their cause: after a leader's refusals, and after a reconnection.
     "waiting 5 s: .* 3 pending writes": (10, Replica, "_on_heartbeat", replaced(Replica._step)),
     "still damaged .* cannot read the blocks": (8, BlockRepair, "reachable", DOES_NOTHING),
@@ -125,6 +137,17 @@ def test_default_seeds_detect_a_planted_defect(violation):
     with Defect(violation, (plant,), violation).planted():
         results = (simulate(from_seed(seed)) for seed in range(first, first + 100))
         assert any(re.search(violation, result.violation or "") for result in results)
+
+
+def test_a_refused_write_must_not_commit_even_after_a_duplicated_message():
+    plant = Intake, "_admit", refuses_what_fills
+    with Defect("a queued write is refused", (plant,), "was rejected").planted():
+        scenarios = map(from_seed, range(10, 110))
+        results = (simulate(run) for run in scenarios if run.rates().get(SimulatedFault.DUPLICATE))
+        assert any(
+            "was rejected" in (result.violation or "") and SimulatedFault.DUPLICATE in result.faults
+            for result in results
+        )
 
 
 def test_default_seeds_pass_and_reach_every_key_state():

@@ -29,8 +29,8 @@ def stalls_us(monkeypatch):
 
         return slow_net
 
-    def iterate_and_pause(self, action):
-        iterate(self, action)
+    def iterate_and_pause(self, action, **options):
+        iterate(self, action, **options)
         if spent_us[0] and self._output is None:
             self.pause(spent_us[0])
             stalls_us.append(spent_us[0])

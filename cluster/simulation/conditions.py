@@ -1,0 +1,66 @@
+"""The network and the limits that stay the same for a whole run, as a seed draws them.
+
+Faults end, but a distant site or a slow link does not. Small limits let a few simulated requests
+reach the code that real nodes run only under load.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import ceil, inf
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.consensus.leadership import MAX_APPEND_BYTES
+from bitnexus.node.member.mempool import QueueLimits
+
+if TYPE_CHECKING:
+    from random import Random
+
+MAX_ROUND_TRIP_US: Final = 200_000
+ROUND_TRIP_SPAN: Final = 16
+"""Round trips are log-uniform from 12.5 ms, so the median is the interval of heartbeats."""
+DISTANT: Final = 0.4
+"""The share of runs whose machines are not in one local network."""
+BYTES_PER_S: Final = (inf, inf, inf, 1e6, 2e5, 5e4)
+APPEND_BYTES: Final = (MAX_APPEND_BYTES, MAX_APPEND_BYTES, 2_000, 1)
+"""An append has at least one block, whatever its limit."""
+SMALL_BLOCKS: Final = QueueLimits(transactions=16, block_transactions=2)
+SMALL_BLOCKS_FOR_GROUPS: Final = QueueLimits(transactions=16, block_transactions=6)
+"""A group must fit into one block."""
+SLACK_ROUND_TRIPS: Final = 100
+SLACK_BYTES: Final = 1 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class Conditions:
+    """The defaults describe a local network and the production limits."""
+
+    round_trip_us: int = 0
+    """The round trip between distant machines, in addition to that of a local network."""
+    bytes_per_s: float = inf
+    """The bandwidth of each connection."""
+    max_append_bytes: int = MAX_APPEND_BYTES
+    small_blocks: QueueLimits | None = None
+    """If set, these limits replace the limits of the queue."""
+    adds_read_replicas: bool = False
+    """True if new members start as read replicas, which the administrator must promote."""
+    scrubs_intact_chains: bool = True
+    """If False, a scrubber runs only while its chain is damaged, which saves CPU time."""
+
+    @property
+    def slack_s(self) -> int:
+        """The time that this network adds to each deadline for progress."""
+        return ceil(SLACK_ROUND_TRIPS * self.round_trip_us / 1e6 + SLACK_BYTES / self.bytes_per_s)
+
+
+def draw_conditions(random: Random, *, has_groups: bool) -> Conditions:
+    distant_us = int(MAX_ROUND_TRIP_US / ROUND_TRIP_SPAN ** random.random())
+    small_blocks = SMALL_BLOCKS_FOR_GROUPS if has_groups else SMALL_BLOCKS
+    return Conditions(
+        round_trip_us=distant_us if random.random() < DISTANT else 0,
+        bytes_per_s=random.choice(BYTES_PER_S),
+        max_append_bytes=random.choice(APPEND_BYTES),
+        small_blocks=random.choice((None, None, None, small_blocks)),
+        adds_read_replicas=not random.randrange(3),
+        scrubs_intact_chains=not random.randrange(10),
+    )
