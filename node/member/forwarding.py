@@ -61,7 +61,7 @@ class Forwarding(Route):
         return RESEND_US * (1 + size_bytes // TRANSIT_BYTES)
 
     def send_new(self, transactions: dict[bytes, bytes], _authors: Mapping[bytes, str], /) -> bool:
-        """Queue the transactions, unless they are pending for another client and thus sent."""
+        """Queue the transactions, unless another submission has already queued their ids."""
         if self._pending.is_disjoint(transactions):
             self._unsent += transactions
         return True

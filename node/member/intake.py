@@ -18,6 +18,7 @@ group binds all the others, so a conflict of one member proves that no member ca
 from __future__ import annotations
 
 from enum import Enum, auto
+from itertools import filterfalse
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -55,6 +56,7 @@ class _Unit(Enum):
     """The transactions that are admitted or refused together."""
 
     SINGLE = auto()
+    """Each transaction is admitted or refused alone."""
     ALL = auto()
     """Independent transactions, which the caller offers singly if they do not fit together."""
     BATCH = auto()
@@ -92,7 +94,7 @@ class Intake(Route):
 
     @property
     def transit_us(self) -> int:
-        """Zero, because nothing is in transit to this member's own mempool."""
+        """The transit time is 0, because the mempool belongs to this member."""
         return 0
 
     def has_room_for_batch(self, size_bytes: int, count: int, /) -> bool:
@@ -108,15 +110,15 @@ class Intake(Route):
         return not self._admit(transactions, authors, _Unit.ALL)
 
     def resend(self, ids: Sequence[bytes], /) -> bool:
-        """Queue those pending transactions that fit. Return True if all of them fit."""
+        """Queue each pending transaction that fits. Return True if all of them fit."""
         transactions: dict[bytes, bytes] = {}
         authors: dict[bytes, str] = {}
-        for transaction_id in ids:
+        for transaction_id in filterfalse(self.dedup.is_in_flight, ids):
             raw = self._pending.raw_of(transaction_id)
             assert raw is not None, "the bytes of an unsettled transaction are missing"
             transactions[transaction_id] = raw
             authors[transaction_id] = self._pending.author_of(transaction_id)
-        self._pending.note_queued(*transactions)
+        self._pending.note_queued(*ids)
         return not self._admit(transactions, authors, _Unit.SINGLE)
 
     def send_batch(self, batch: Submission, /) -> bool:

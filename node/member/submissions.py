@@ -7,7 +7,7 @@ replaced with the leader, whereas the pending transactions remain.
 
 A write is reported as refused only if no copy of it can commit. A transaction that is refused here
 has not been passed to a route, and each copy of an accepted transaction is recorded in
-`PendingSubmissions`.
+`PendingSubmissions`. A client's retry is another write, so its refusal does not affect the first.
 
 An ordered batch is accepted or refused as a whole. Each copy holds all of its unsettled
 transactions, in order, and the batch is never sent again after a refusal or a timeout of a part.
@@ -48,10 +48,14 @@ class Submissions:
         self.retries = RecordedRetries(log)
         self.route = Route()
         self.resends = Resends(self.route, self.pending)
+        self._may_have_backlog = False
+        """False if only a large batch, and not a former leadership, can have exceeded the limit."""
 
     def change_route(self, route: Route, now_us: int) -> None:
         """Send all pending transactions on the route of a new leader."""
         self.route = route
+        if route.is_local:
+            self._may_have_backlog = True
         self.resends = Resends(route, self.pending, self.resends.batches)
         self.resends.restart(now_us)
 
@@ -93,6 +97,7 @@ class Submissions:
             elif accepted:
                 self.route.note_arrivals(len(accepted), now_us, is_group=submission.is_group)
                 self.resends.add_batch(submission)
+                self._may_have_backlog = self.route.is_local
         if sent:
             self._note_sent(sent, now_us)
 
@@ -100,7 +105,7 @@ class Submissions:
         """Pass the leader's refusal on, and resend soon if the backlog exceeds the local limit."""
         settle_refusal(self.pending, refusal)
         self.resends.note_refusal()
-        if not refusal.is_disk_full and not self.has_room(0, 0):
+        if self._may_have_backlog and not refusal.is_disk_full and not self.has_room(0, 0):
             self.resends.note_backlog(now_us)
 
     def settle_block(self, block: Block, ids: Sequence[bytes], now_us: int) -> int:
@@ -180,8 +185,7 @@ class Submissions:
         return may_join and self._has_room_for_batch(size_bytes, len(slots))
 
     def _has_room_for_batch(self, size_bytes: int, count: int) -> bool:
-        """Return True if a batch fits. A batch cannot be split, so it may exceed empty queues."""
-        may_be_pending = not self.pending or self.has_room(size_bytes, count)
+        may_be_pending = self.has_room(*self._limits.batch_demand(size_bytes, count))
         return may_be_pending and self.route.has_room_for_batch(size_bytes, count)
 
     def _send_single(self, transaction_id: bytes, waiter: Waiter) -> bool:

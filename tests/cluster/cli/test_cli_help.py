@@ -160,7 +160,7 @@ def test_a_wrong_choice_is_answered_with_the_right_ones():
 def test_exit_codes_are_distinct_and_explained():
     codes = list(ExitCode)
     assert len({int(code) for code in codes}) == len(codes)
-    source = (ROOT / "node/process/errors.py").read_text()
+    source = (ROOT / "cluster/errors.py").read_text()
     for code in codes[1:]:
         line = source.split(f"    {code.name} = {int(code)}\n")[1].splitlines()[0]
         assert line.strip().startswith('"""')

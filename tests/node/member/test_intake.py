@@ -47,9 +47,9 @@ def test_expiry_is_the_deadline_of_an_empty_queue(network, expiry_us, may_seal, 
     assert seal_us == leader._intake.seal_us(10, may_seal=may_seal, decoding=int)
 
 
-@pytest.mark.parametrize(("is_ordered", "refused"), [(False, [6]), (True, [4, 5, 6])])
+@pytest.mark.parametrize(("is_ordered", "refused"), [(False, [5, 6]), (True, [4, 5, 6])])
 def test_forward_that_does_not_fit_is_refused_singly_unless_ordered(network, is_ordered, refused):
-    forward(network, 1, 2)
+    forward(network, 1, 2, 3)
     assert ids(*refused) == forward(network, 4, 5, 6, is_ordered=is_ordered)
 
 

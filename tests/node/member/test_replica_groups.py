@@ -173,7 +173,7 @@ def test_a_lost_forward_is_resent_whole(bank):
 
 def test_a_full_queue_refuses_every_member(make_bank, at):
     bank = make_bank(limits=QueueLimits(transactions=4))
-    waiting = Forward(1, (pay("bank", "ada", "1"), pay("bank", "ada", "1")))
+    waiting = Forward(1, tuple(pay("bank", "ada", "1") for _ in range(3)))
     bank.leader.books.work_per_pump_us = 0
     bank.leader.books.begin_pump()
     bank.leader.receive(bank.followers()[1].raft.member, waiting)
@@ -185,7 +185,7 @@ def test_a_full_queue_refuses_every_member(make_bank, at):
     assert results(group) == [RefusalReason.QUEUE_FULL] * 3
     bank.leader.books.work_per_pump_us = books.WORK_PER_PUMP_US
     bank.run_for(2 * SECOND_US)
-    assert bank.balances("ada") == {(200, 0)}
+    assert bank.balances("ada") == {(300, 0)}
     assert bank.decide(*ORDER, at=at(bank)) == ["ok"] * 3
 
 

@@ -39,11 +39,14 @@ class TestSmallQueue:
         assert ["recorded"] * 5 == reasons(outcomes)
         assert ids(1, 2, 3, 4, 5) == network.committed_ids(member)
 
-    @pytest.mark.parametrize(("size", "outcome"), [(2, "recorded"), (3, RefusalReason.QUEUE_FULL)])
-    def test_batch_must_fit_a_queue_that_is_not_empty(self, limits, role, size, outcome):
+    @pytest.mark.parametrize(
+        ("queued", "size", "outcome"),
+        [(1, 9, "recorded"), (2, 1, "recorded"), (2, 2, RefusalReason.QUEUE_FULL)],
+    )
+    def test_batch_needs_at_most_half_of_the_queue(self, limits, role, queued, size, outcome):
         network, member = elect(limits, role)
-        network.submit(member, transaction(0))
-        outcomes = network.submit(member, *records(1, size), is_ordered=True)
+        network.submit(member, *records(1, queued))
+        outcomes = network.submit(member, *records(11, 10 + size), is_ordered=True)
         network.run_for(200_000)
         assert [outcome] * size == reasons(outcomes)
 
@@ -52,6 +55,18 @@ class TestSmallQueue:
         outcomes = network.submit(member, *records(1, 4))
         network.run_for(100_000)
         assert ["recorded"] * 3 + [RefusalReason.QUEUE_FULL] == reasons(outcomes)
+
+
+def test_large_batch_of_a_follower_is_resent_with_backoff():
+    network, follower = elect(QueueLimits(transactions=4), "follower")
+    network.leader.is_sealing_paused = True
+    network.submit(network.leader, *records(1, 3))
+    forwards = []
+    network.held = lambda message: isinstance(message, Forward) and forwards.append(message)
+    network.submit(follower, *records(11, 19), is_ordered=True)
+    follower.pump()  # this copy is lost, so no refusal is final
+    network.run_for(5_000_000)
+    assert 2 == len(forwards)
 
 
 def test_leader_also_holds_the_transactions_of_its_pipeline():
