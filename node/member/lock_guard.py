@@ -10,16 +10,9 @@ the lock unchecked. A marked request must be an ordered batch, which has a forwa
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.consensus.accounts.operations import decode_operation
-from bitnexus.consensus.accounts.rules import reopens
 from bitnexus.consensus.decisions import AUTHOR
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.node.member.pending_submissions import PendingSubmissions, Submission
 
 GUARD_MARK: Final = ">"
 
@@ -27,17 +20,3 @@ GUARD_MARK: Final = ">"
 def is_valid_author(author: str) -> bool:
     """Return True for the name of a token, with or without the mark."""
     return AUTHOR.fullmatch(author.removeprefix(GUARD_MARK)) is not None
-
-
-def end_overtaken(
-    pending: PendingSubmissions, batches: Iterable[Submission], locked_through: str | None
-) -> None:
-    """Stop waiting for the marked locks that a newly applied lock has overtaken.
-
-    The outcome is unknown, because a copy in flight is still sealed if the lock moves back first.
-    """
-    for batch in batches:
-        if batch.author.startswith(GUARD_MARK):
-            operations = map(decode_operation, pending.unsettled_part(batch).values())
-            if reopens(operations, locked_through):
-                pending.expire(batch, cause="another request has locked a later day")

@@ -18,9 +18,12 @@ from __future__ import annotations
 from itertools import islice, repeat
 from typing import TYPE_CHECKING
 
+from bitnexus.consensus.accounts.operations import decode_operation
+from bitnexus.consensus.accounts.rules import reopens
 from bitnexus.consensus.block import MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS
 from bitnexus.node.member.build_outcome import no_space, queue_full
 from bitnexus.node.member.forwarding import settle_refusal
+from bitnexus.node.member.lock_guard import GUARD_MARK
 from bitnexus.node.member.pending_submissions import PendingSubmissions, Waiter
 from bitnexus.node.member.recorded_retries import RecordedRetries
 from bitnexus.node.member.resends import Resends
@@ -118,6 +121,17 @@ class Submissions:
         if oldest not in self.pending:
             self.resends.note_progress(now_us)
         return before - len(self.pending)
+
+    def end_overtaken(self, locked_through: str | None) -> None:
+        """Stop waiting for the locks with `GUARD_MARK` that a newly applied lock has overtaken.
+
+        The outcome is unknown, because a copy in flight is sealed if the lock moves back first.
+        """
+        for batch in self.resends.batches:
+            if batch.author.startswith(GUARD_MARK):
+                operations = map(decode_operation, self.pending.unsettled_part(batch).values())
+                if reopens(operations, locked_through):
+                    self.pending.expire(batch, cause="another request has locked a later day")
 
     def _accept_in_bulk(
         self, submissions: Sequence[Submission], places: Sequence[Place | None]
