@@ -22,7 +22,7 @@ _RIGHTS = {
     "updateAccount": "manage transfer",
     "listTokens": "read administer",
     "lockPeriod": "manage lock",
-    "findReceipt": "read record pay manage transfer lock",
+    "findReceipt": "read record pay manage transfer",
 }
 
 

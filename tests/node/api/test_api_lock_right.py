@@ -1,11 +1,12 @@
 """The right `lock` moves the period lock only forward, in every form of a request."""
 
 import asyncio
+from uuid import uuid4
 
 import pytest
 import pytest_asyncio
 
-from bitnexus import AccessError, UnknownOutcomeError
+from bitnexus import AccessError, DeclinedError, UnknownOutcomeError
 from bitnexus.node.books.account_reads import AccountReader
 from tests.node.books_stage import served_books
 from tests.node.token_stage import token_cluster
@@ -112,6 +113,22 @@ async def test_the_right_issues_no_token(cluster):
     async with cluster.client(0, "closer") as ledger:
         with pytest.raises(AccessError):
             await ledger.issue_token("payer", may="pay")
+
+
+async def test_the_right_discloses_no_other_transaction(cluster):
+    declined = str(uuid4())
+    async with cluster.client() as admin, cluster.client(0, "closer") as closer:
+        with pytest.raises(DeclinedError, match="stranger"):
+            await admin.transfer("stranger", "stranger-2", "1", "EUR", id=declined)
+        lock = await admin.lock_period(LOCKED)
+        for identifier in (declined, lock.id):
+            with pytest.raises(AccessError):
+                await closer.receipt(identifier)
+    body = {"through": LOCKED, "id": declined}
+    conflict = await cluster.send(0, "closer", "POST", "/api/v1/ledger/period-locks", body)
+    assert 409 == conflict.status_code
+    assert "stranger" not in conflict.text
+    assert "unknown_account" not in conflict.text
 
 
 async def test_a_token_of_the_access_file_needs_chain_format_4(tmp_path):
