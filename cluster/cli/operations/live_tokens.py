@@ -57,7 +57,12 @@ def issue(
             strict_ids=not any_id,
         ),
     )
-    document: dict[str, object] = {"client": name, "token": made.secret, "behind": made.behind}
+    document: dict[str, object] = {
+        "client": name,
+        "token": made.secret,
+        "behind": made.behind,
+        "name_reused": made.name_reused,
+    }
     lines = [f"Token for {name} (shown only once): {made.secret}"]
     if made.token.expires is not None:
         document["expires"] = _seconds(made.token.expires)

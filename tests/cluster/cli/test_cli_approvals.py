@@ -80,8 +80,11 @@ def test_an_earlier_journal_ignores_later_changes(command, cases):
 
 
 def test_token_issue_warns_about_a_former_name(command, cases):
-    assert "" == command("token issue leaver --may read").stderr
+    first = command("token issue leaver --may read --json")
+    assert "" == first.stderr
+    assert first.document["name_reused"] is False
     for name in ("leaver", "old"):  # a token of the chain, and a token of the access file
         command(f"token revoke {name}")
-        warning = command(f"token issue {name} --may read").stderr
-        assert f"a former token was also named {name}" in warning
+        again = command(f"token issue {name} --may read --json")
+        assert f"a former token was also named {name}" in again.stderr
+        assert again.document["name_reused"] is True

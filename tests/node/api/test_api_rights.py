@@ -25,7 +25,7 @@ KEY = bytes(SigningKey(bytes(32)).verify_key).hex()
 NAMES = [
     *map(str, Right),
     *(f"{right}-administer" for right in ("pay", "manage", "transfer")),
-    *(f"ada-{right}" for right in Right if right is not Right.ADMINISTER),
+    *(f"ada-{right}" for right in Right if right not in {Right.ADMINISTER, Right.LOCK}),
     "ada-pay-manage",
 ]
 TOKENS = {

@@ -10,7 +10,7 @@ import pytest_asyncio
 from bitnexus import AccessError, ChangeRefusedError, NotFoundError, RejectedError, UsageError
 from bitnexus.node.api.handlers import tokens as handlers
 from bitnexus.node.client.http import RequestError
-from bitnexus.node.keys.access import block_tokens
+from bitnexus.node.keys.access import block_tokens, remove_client
 from bitnexus.node.keys.chain_tokens import MAX_LIVE_TOKENS, Issue, TokenRecord
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.token_types import NewToken, digest_of
@@ -71,6 +71,7 @@ async def test_rights_scope_and_booking_days_apply(cluster):
         ({"users": []}, 422, "$.users: is empty"),
         ({"users": ["a*b"]}, 422, "$.users[0]"),
         ({"users": ["a"], "may": ["administer"]}, 422, "cannot be combined"),
+        ({"users": ["a"], "may": ["lock"]}, 422, "cannot be combined with the lock right"),
         ({"expires": "2020-01-01T00:00:00Z"}, 422, "$.expires: is in the past"),
         ({"expires": "2999-01-01T00:00:00"}, 422, "$.expires"),
         ({"expires": "9999-12-31T23:00:00-05:00"}, 422, "$.expires: is out of range"),
@@ -292,3 +293,13 @@ async def test_node_without_an_access_file_refuses_the_routes():
                 method, path, json=NEW if method == "POST" else None
             )
             assert (409, "no-access-file") == (response.status_code, response.json()["reason"])
+
+
+async def test_a_former_name_of_the_access_file_is_reported_only_after_a_revocation(tmp_path):
+    async with token_cluster(tmp_path, size=1) as single:
+        await single.revoke("old")
+        for name in ("old", "second"):
+            remove_client(single.configs[0].access_file, name)
+        single.servers[0]._renew()
+        assert (await single.issue("old")).name_reused
+        assert not (await single.issue("second")).name_reused

@@ -68,6 +68,11 @@ def test_a_client_is_identified_by_its_token(tmp_path):
             "shop.users",
             "cannot be combined with the administer right",
         ),
+        (
+            ENTRY.replace('["record"]', '["read", "lock"]') + 'users = ["a"]',
+            "shop.users",
+            "cannot be combined with the lock right",
+        ),
         pytest.param("a = " + "[" * 10_000, "", "is not valid TOML", id="deep"),
         pytest.param("a = " + "9" * 5_000, "", "is not valid TOML", id="long"),
     ],
