@@ -3,16 +3,18 @@
 Usage: python overrides.py ledger.jsonl
 """
 
+import argparse
 import json
 import sys
 from collections import Counter, defaultdict
+from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
 Json = dict[str, Any]
 TOKENS_FORMAT = 4
-CONTROLS = ("keys", "threshold", "floor", "ceiling", "frozen")
+CONTROLS = ("keys", "threshold", "floor", "ceiling", "frozen", "closed")
 
 
 class Audit:
@@ -21,10 +23,11 @@ class Audit:
     def __init__(self) -> None:
         self.reopenings: list[tuple[str, str, list[str]]] = []
         """The lock after and before each reopening, and its lines. No lock is an empty string."""
+        self.overdrafts: list[str] = []
         self.changes: list[str] = []
         self.unsigned: list[str] = []
         self.issues: defaultdict[str, dict[str, Json]] = defaultdict(dict)
-        """The issues of each token name, by digest."""
+        """The issuances of each token name, by digest."""
         self.strangers: Counter[str] = Counter()
         """The number of operations of each author that had no valid token in the chain."""
         self._has_tokens = False
@@ -38,8 +41,8 @@ class Audit:
         for decision in decisions.values():
             if decision["verdict"] in {"accepted", "itemized"}:
                 self._add_decision(decision, block)
-        # Before the switch to format 4, any client could write a record that looks like an issue.
-        # A conditional or signed record has a decision, and is never an issue.
+        # Before the switch to format 4, any client could write a record that imitates an issuance.
+        # A conditional or signed record has a decision, and is never an issuance.
         for record in block["transactions"] if self._has_tokens else ():
             is_token = record["user_id"] == "cluster" and record["kind"] == "token"
             if is_token and record["id"] not in decisions:
@@ -50,6 +53,7 @@ class Audit:
         """Return the lines of each heading."""
         return {
             "Reopened periods": [line for _, _, lines in self.reopenings for line in lines],
+            "Accounts opened with a negative floor or no floor": self.overdrafts,
             "Changed controls": self.changes,
             "Entries without an account's threshold": self.unsigned,
             "Token names that were issued twice": [
@@ -89,6 +93,10 @@ class Audit:
         before = self._accounts.get(state["account"])
         self._accounts[state["account"]] = state
         if before is None:
+            if (floor := state["floor"]) is None or floor.startswith("-"):
+                self.overdrafts.append(
+                    f"{label}: {state['account']!r} with floor {floor or 'none'}"
+                )
             return
         for field in CONTROLS:
             if (old := before.get(field)) != (new := state.get(field)):
@@ -121,14 +129,36 @@ def amount(state: Json) -> str:
     return f"{state['account']!r} {state['amount']} {state['currency']}"
 
 
+def read_blocks(file: Path) -> Iterator[Json]:
+    """Yield the blocks of an export. Raises ValueError unless they are consecutive from block 0."""
+    with file.open(encoding="utf-8") as export:
+        for index, line in enumerate(export):
+            try:
+                block = json.loads(line)
+            except ValueError:
+                raise ValueError(f"line {index + 1} is incomplete or is not JSON") from None
+            if not isinstance(block, dict) or "transactions" not in block:
+                raise ValueError(f"line {index + 1} is not a block. Export with --what blocks")
+            if block["index"] != index:
+                raise ValueError(f"block {index} is missing. Export the whole chain")
+            yield block
+
+
 def main() -> None:
     """Print the findings in the export that the command line names."""
+    parser = argparse.ArgumentParser(description="List the overridden controls.")
+    parser.add_argument("export", type=Path, help="a verified export of all blocks")
+    file = parser.parse_args().export
     audit = Audit()
-    with Path(sys.argv[1]).open(encoding="utf-8") as export:
-        for block in map(json.loads, export):
-            if "transactions" not in block:
-                sys.exit("This is an export of transactions. Export again with --what blocks.")
+    block = None
+    try:
+        for block in read_blocks(file):
             audit.add_block(block)
+    except (OSError, ValueError) as error:
+        sys.exit(f"Cannot read {file}: {error}")
+    if block is None:
+        sys.exit(f"Cannot read {file}: the file is empty")
+    print(f"Blocks 0 to {block['index']}, the last recorded at {block['timestamp']}")
     for heading, lines in audit.sections().items():
         print(heading, *(lines or ["none"]), sep="\n  ")
 

@@ -5,6 +5,7 @@ The tests then try the recipes as the people whom they should restrict.
 
 import csv
 import io
+import json
 import re
 import shlex
 import shutil
@@ -12,6 +13,7 @@ import subprocess
 import sys
 from collections import Counter
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -83,7 +85,38 @@ def test_the_commands_print_what_the_page_shows_and_the_controls_hold(run, serve
     for person in ("clerk", "controller"):
         check_one_person_moves_no_money(run, served, person)
     check_administrator(run, served)
+    check_incomplete_exports(run)
+    check_payments_into_the_protected_account(run, served)
     check_shortfall(run)
+    check_unread_sellers(run)
+
+
+def test_repeating_the_short_proof_finds_the_changes_that_an_adjustment_masks(run, served):
+    with served.ledger() as ledger:
+        for name in ("bank", "ada"):
+            ledger.open_account(name, currency="EUR", floor=None)
+        ledger.transfer("bank", "ada", "1000", "EUR", date="2025-02-02")
+        with ledger.atomic() as group:
+            group.lock_period("2025-02-28")
+            group.lock_period(None)
+            group.transfer("ada", "bank", "50", "EUR", date="2025-02-28")
+        for day, amount in (("2025-03-31", "700"), ("2025-12-31", "0.01")):
+            ledger.lock_period(day)
+            ledger.lock_period(None)
+            ledger.transfer("ada", "bank", amount, "EUR", date=day)
+            ledger.lock_period(day)
+        index = ledger.block("latest").index
+    balances = []
+    while True:
+        year = f"ada --from 2025-01-01 --to 2025-12-31 --short --at-index {index}"
+        run(f"bitnexus statement {year} --proof {index}.jsonl")
+        proved = json.loads(run(f"bitnexus proof verify {index}.jsonl --json"))
+        balances.append(proved["closing_balance"])
+        if (warning := proved["warnings"].get("changed_after_lock")) is None:
+            break
+        named = int(re.search(r"Block (\d+)", warning)[1])
+        index = index - 1 if named == index else named
+    assert ["249.99", "250.00", "950.00", "950.00", "1000.00"] == balances
 
 
 def test_the_recipes_for_test_systems_and_booking_dates_restrict_their_tokens(run, served):
@@ -129,6 +162,9 @@ def check_lock(run):
         f"account update {SELLER} --floor none",
     ):
         refused(run, line, "closer")
+    for command, code in (("issue", ExitCode.REFUSED), ("new --file a.toml", ExitCode.CONFIG)):
+        error = refused(run, f"token {command} scoped --may lock --user ada", "admin", code)
+        assert "cannot be combined with the lock right" in error
     for line in (
         f"transfer assets:bank {SELLER} 1 EUR --date 2025-12-31",
         "import bank-2025-11.csv --account assets:bank --from book --undo",
@@ -146,6 +182,7 @@ def check_one_person_moves_no_money(run, served, person):
         f"capture {hold}",
         f"account open {WRITE_OFFS}-2 --currency EUR",
         f"account update {WRITE_OFFS} --keys $(bitnexus key show {person}.pem)",
+        f"transfer {WRITE_OFFS} {SELLER} 1 EUR --date 2026-01-15 --sign clerk.pem --sign spare.pem",
         "lock-period 2025-12-30",
     ):
         refused(run, line, person)
@@ -168,6 +205,9 @@ def check_administrator(run, served):
             impostor.reverse(f"{WRITE_OFFS}:goodwill-1")
             impostor.capture(approved_hold(served))
             impostor.void(approved_hold(served))
+        ledger.open_account("overdraft", currency="EUR", floor="-5")
+        ledger.update_account("overdraft", closed=True)
+        ledger.update_account("overdraft", closed=False)
         ledger.update_account(WRITE_OFFS, frozen="all")
         with ledger.atomic() as group:
             group.lock_period(None)
@@ -181,7 +221,15 @@ def check_administrator(run, served):
     assert [
         "  lock_period by admin: moved the lock from 2025-12-31 to none",
         f"    admitted on 2025-11-02: transfer by admin: {moved}",
+        "Accounts opened with a negative floor or no floor",
+        "  open by admin: 'assets:bank' with floor none",
+        "  open by admin: 'income:commission' with floor none",
+        "  open by admin: 'expenses:bank-fees' with floor none",
+        f"  open by admin: '{WRITE_OFFS}' with floor none",
+        "  open by admin: 'overdraft' with floor -5.00",
         "Changed controls",
+        "  update by admin: closed of 'overdraft': False -> True",
+        "  update by admin: closed of 'overdraft': True -> False",
         f"  update by admin: frozen of '{WRITE_OFFS}': None -> all",
         f"  update by admin: keys of '{SELLER}': None -> ['{key}']",
         f"  update by admin: threshold of '{SELLER}': None -> 1",
@@ -197,8 +245,39 @@ def check_administrator(run, served):
         "  controller: issued in by admin",
         "  controller: issued in by admin",
         "Authors without a valid token in the chain",
-    ] == listed.splitlines()[3:-2]
+    ] == listed.splitlines()[4:-2]
     assert ["admin", "teller"] == re.findall(r"(\w+): \d+ operations", listed)
+
+
+def check_incomplete_exports(run):
+    """The list fails for a damaged export, and shows where a shortened export ends."""
+    lines = Path("ledger.jsonl").read_text(encoding="utf-8").splitlines(keepends=True)
+    for error, kept in {
+        "the file is empty": [],
+        "block 0 is missing": lines[1:],
+        "block 2 is missing": lines[:2] + lines[3:],
+        "line 3 is incomplete": [*lines[:2], lines[2][:100]],
+        "line 1 is not a block": ["{}"],
+    }.items():
+        Path("cut.jsonl").write_text("".join(kept), encoding="utf-8")
+        output = run("python overrides.py cut.jsonl # exit code 1")
+        assert output.startswith(f"Cannot read cut.jsonl: {error}")
+    assert run("python overrides.py absent.jsonl # exit code 1").startswith("Cannot read")
+    assert run("python overrides.py # exit code 2").startswith("usage:")
+    Path("cut.jsonl").write_text("".join(lines[:3]), encoding="utf-8")
+    heading = f"Blocks 0 to 2, the last recorded at {json.loads(lines[2])['timestamp']}\n"
+    assert run("python overrides.py cut.jsonl").startswith(heading)
+
+
+def check_payments_into_the_protected_account(run, served):
+    """One person can end a hold that pays into the account, but cannot reverse a transfer."""
+    run(f"bitnexus account update {WRITE_OFFS} --frozen none")
+    with served.ledger() as ledger:
+        credit = partial(ledger.transfer, "income:commission", WRITE_OFFS, "5", "EUR")
+        for command in ("capture", "void"):
+            run(f"bitnexus {command} {credit(hold_s=600).id} # as clerk")
+        alone = f"reverse {credit().id} --sign clerk.pem"
+    assert "signature" in refused(run, alone, "clerk", ExitCode.DECLINED)
 
 
 def check_shortfall(run):
@@ -206,9 +285,20 @@ def check_shortfall(run):
     run("bitnexus account open liabilities:sellers:3 --currency EUR --floor none")
     for source in ("assets:bank", "liabilities:sellers:3"):
         run(f"bitnexus transfer {source} liabilities:sellers:1 200 EUR")
-        assert "surplus -" in run("python safeguarding.py 1495.50 # exit code 1")
+        assert "surplus -" in run("python safeguarding.py 1495.50 # exit code 3")
         run(f"bitnexus transfer liabilities:sellers:1 {source} 200 EUR")
     run("python safeguarding.py 1495.50")
+
+
+def check_unread_sellers(run):
+    """A check that cannot read every seller fails, with another exit code than a shortfall."""
+    run("bitnexus token issue partial --may read --user liabilities:sellers:1")
+    for token in ("clerk", "partial"):
+        assert "AccessError" in run(f"python safeguarding.py 9999 # as {token}, exit code 1")
+    program = Path("safeguarding.py").read_text()
+    for right, wrong in (("sellers:", "seller:"), ('"EUR"', '"USD"')):
+        Path("mistyped.py").write_text(program.replace(right, wrong))
+        assert run("python mistyped.py 9999 # exit code 1").startswith("No account matches")
 
 
 def check_journal(run):
