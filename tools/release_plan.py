@@ -30,7 +30,6 @@ PACKAGE_CHECKS: Final = f"pip-wheel uv-git client readme portable pip-upgrade-{U
 _DEFAULT_SEEDS: Final = f"{check.SIMULATED}/test_default_seeds.py"
 FAILED_SEEDS: Final = (
     f"{check.SIMULATED}/test_simulation.py::test_regression_seed_passes",
-    f"{_DEFAULT_SEEDS}::test_a_full_queue_may_refuse_a_final_retry_that_shares_an_id",
     f"{_DEFAULT_SEEDS}::test_a_leader_with_a_reduced_budget_may_expire_one_hold_per_block",
 )
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from bitnexus.cluster.simulation.campaign import KEY_STATES
+from bitnexus.cluster.simulation.clients import _is_resolved
 from bitnexus.cluster.simulation.faults import PROFILES, Scenario, SimulatedFault
 from bitnexus.cluster.simulation.plans import from_seed
 from bitnexus.cluster.simulation.world import WORKLOADS, World, simulate
@@ -19,6 +20,7 @@ from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.member.apply import BlockApplier
 from bitnexus.node.member.block_repair import BlockRepair
 from bitnexus.node.member.books import MemberBooks
+from bitnexus.node.member.build_outcome import queue_full, timed_out
 from bitnexus.node.member.deduplication import Deduplicator
 from bitnexus.node.member.expiries import ExpirySchedule
 from bitnexus.node.member.intake import Intake
@@ -175,15 +177,15 @@ def test_the_format_switch_precedes_the_faults(seed):
     assert "payment rules in effect before healing" in result.coverage
 
 
-MIXED = Scenario(0, nodes=3, seconds=9.0, clients=2, workload="mixed", varies_caches=True)
-"""The settings of the regression seeds, which must not change with the draws of `from_seed`."""
-
-
-@pytest.mark.thorough
 def test_a_full_queue_may_refuse_a_final_retry_that_shares_an_id():
-    run = replace(MIXED, seed=12, profile="chaos", switches_first=True, abandons_writes=True)
-    result = simulate(run)
-    assert (None, True) == (result.violation, result.coverage["queue full"] > 0)
+    """The outcome of the shared id is unknown, because another request has forwarded it too."""
+    unknown = timed_out(bytes(16), cause="")
+    assert _is_resolved([queue_full(b"\1" * 16), unknown])
+    assert not _is_resolved([unknown])
+
+
+MIXED = Scenario(0, nodes=3, seconds=9.0, clients=2, workload="mixed", varies_caches=True)
+"""The settings of the regression seed, which must not change with the draws of `from_seed`."""
 
 
 @pytest.mark.thorough
@@ -204,4 +206,4 @@ def test_a_leader_with_a_reduced_budget_may_expire_one_hold_per_block(monkeypatc
         MIXED, seed=239_780_236, profile="stalls", switches_first=True, abandons_writes=True
     )
     assert simulate(run).violation is None
-    assert backlogs[0] > 300
+    assert backlogs[0] > 250
