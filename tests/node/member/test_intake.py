@@ -7,6 +7,7 @@ from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.member.intake import PIPELINE_BLOCKS, RECOVERY_US
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.sealing_pace import SMALL_PIPELINE_BLOCKS
+from bitnexus.storage.errors import NoSpaceError
 from tests.node.replica_network import ReplicaNetwork, ids, transaction
 
 
@@ -62,6 +63,21 @@ def test_full_leader_refuses_no_id_that_is_applied_sealed_or_queued(network, is_
     network.settle()
     forward(network, 3, 4, 5, 6)
     assert ids(7) == forward(network, 1, 2, 3, 7, is_ordered=is_ordered)
+
+
+def test_forward_with_an_invalid_author_is_dropped_and_counted(network):
+    message = Forward(1, (transaction(1), transaction(2)), authors=("not a name",))
+    network.leader.receive(network.followers()[0].raft.member, message)
+    assert 0 == network.leader.load.queued
+    assert {"forwarded transaction is invalid": 2} == network.leader.dropped
+
+
+def test_forward_to_a_leader_that_hands_over_a_full_disk_is_dropped_and_counted(network):
+    leader = network.leader
+    leader.set_disk_status(NoSpaceError("chain", free_bytes=0, needed_bytes=1))
+    assert [] == forward(network, 1)
+    assert 0 == leader.load.queued
+    assert {"forward to a full leader": 1} == leader.dropped
 
 
 def test_leader_reports_a_refusal_until_it_has_had_capacity_for_the_whole_period(network):

@@ -69,6 +69,27 @@ def test_large_batch_of_a_follower_is_resent_with_backoff():
     assert 2 == len(forwards)
 
 
+@pytest.mark.parametrize(
+    ("pending", "is_disk_full", "is_resent"),
+    [(4, False, True), (3, False, False), (4, True, False)],
+)
+def test_former_leader_resends_a_refused_backlog_soon(pending, is_disk_full, is_resent):
+    network, member = elect(QueueLimits(transactions=3), "leader")
+    network.held = lambda message: isinstance(message, Forward)
+    network.isolate(member.raft.member)
+    network.submit(member, *records(1, 3))
+    network.settle()
+    if pending > 3:
+        network.submit(member, transaction(4))
+    network.run_for(3_000_000)
+    network.heal()
+    network.run_for(300_000)
+    network.lost.clear()
+    member.receive(member.raft.leader, ForwardRefusal(0, tuple(ids(1)), is_disk_full))
+    network.run_for(100_000)
+    assert is_resent == bool(network.lost)
+
+
 def test_leader_also_holds_the_transactions_of_its_pipeline():
     limits = QueueLimits(transactions=3, size_bytes=500)
     _, leader = elect(limits, "leader")
