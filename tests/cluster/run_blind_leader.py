@@ -4,19 +4,19 @@ import sys
 from types import SimpleNamespace
 
 from bitnexus.node.__main__ import main
-from bitnexus.node.member.replica import Replica
+from bitnexus.node.member.submissions import Submissions
 
-submit = Replica.submit
+submit = Submissions.submit
 
 
-def submit_without_lookup(self, *calls):
+def submit_without_lookup(self, *arguments):
     lookup, self._lookup = self._lookup, SimpleNamespace(places=lambda ids: [None] * len(ids))
     try:
-        submit(self, *calls)
+        submit(self, *arguments)
     finally:
         self._lookup = lookup
 
 
 if __name__ == "__main__":
-    Replica.submit = submit_without_lookup
+    Submissions.submit = submit_without_lookup
     sys.exit(main())

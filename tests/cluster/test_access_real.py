@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.offline import force_recovery
-from tests.node.access_stage import CERTIFICATE, write_clients
+from tests.node.access_stage import CERTIFICATE, RIGHTS, write_clients
 from tests.node.cli_stage import run as run_plain
 from tests.node.real_nodes import free_ports
 from tests.support.node_process import NodeProcess
@@ -75,5 +75,5 @@ def test_a_cluster_admits_only_its_listed_clients(tmp_path, monkeypatch):
     # Logs are written asynchronously, so they are complete only after the nodes have stopped.
     logs = "".join(node.log.read_text() for node in nodes)
     assert "event=change_made client=ops change=transfer-leadership leader=node" in logs
-    assert "credentials_renewed clients=6" in logs
+    assert f"credentials_renewed clients={len(RIGHTS)}" in logs
     assert site.env["BITNEXUS_TOKEN"] not in logs
