@@ -28,7 +28,7 @@ class Audit:
         self.unsigned: list[str] = []
         self.issues: defaultdict[str, dict[str, Json]] = defaultdict(dict)
         """The issuances of each token name, by digest."""
-        self.strangers: Counter[str] = Counter()
+        self.unlisted_authors: Counter[str] = Counter()
         """The number of operations of each author that had no valid token in the chain."""
         self._has_tokens = False
         self._revoked: set[str] = set()
@@ -63,14 +63,14 @@ class Audit:
                 for issue in issues.values()
             ],
             "Authors without a valid token in the chain": [
-                f"{author}: {count} operations" for author, count in self.strangers.items()
+                f"{author}: {count} operations" for author, count in self.unlisted_authors.items()
             ],
         }
 
     def _add_decision(self, decision: Json, block: Json) -> None:
         author = decision.get("author", "(no author)")
         if decision["operation"] != "expire" and not self._had_token(author, block["timestamp"]):
-            self.strangers[author] += 1
+            self.unlisted_authors[author] += 1
         label = f"block {block['index']}, {decision['operation']} {decision['id']} by {author}"
         states = [result for result in decision["results"] if "version" in result]
         if decision["operation"] == "lock_period":

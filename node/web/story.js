@@ -2,7 +2,7 @@
 
 import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
-import { AccountLink, Author, Day, Note, QueryResult, useLiveQuery } from "./components.js";
+import { AccountLink, Author, Day, QueryResult, useLiveQuery } from "./components.js";
 import { Changes } from "./controls.js";
 import { declineText } from "./declines.js";
 import { fetchFresh, transferPath } from "./history.js";
@@ -49,13 +49,6 @@ function readGroups(transfers) {
   return Promise.all([...members.values()].slice(0, SHOWN_GROUPS).map((id) => fetchFresh(`api/v1/ledger/groups/${id}`)));
 }
 
-/** A warning that the group of a transfer has also changed an account or the period lock. */
-export function GroupWarning({ story, transfer }) {
-  const members = story.data?.groups.find((group) => group.members.some(({ id }) => id === transfer.id))?.members ?? [];
-  const changed = [["update", "an account"], ["lock_period", "the period lock"]].filter(([kind]) => members.some((member) => member.kind === kind && !member.reason));
-  return changed.length > 0 && html`<${Note} tone="warn">This transfer is part of a group that also changed ${changed.map(([, text]) => text).join(" and ")}.<//>`;
-}
-
 export const Story = ({ story, transfer, access }) => (story.data || story.problem) && html`<${QueryResult} of=${story}>${({ steps, isWhole, hasMore, groups }) => html`
   ${steps.length > 1 && html`<section aria-label="History"><div class="heading"><h2>History</h2></div>
     <div class="panel">${isWhole && html`<${Figures} steps=${steps} />`}
@@ -98,5 +91,5 @@ function Group({ group: { members, size }, access }) {
   return html`
     <section aria-label="Group"><div class="heading"><h2>Group of ${count(size, "operation")}</h2><span class="soft">All take effect, or none does</span></div>
       <div class="panel"><${TransferTable} rows=${members.map((member) => member.transfer ?? member)} otherRow=${otherRow} />
-        ${hidden > 0 && html`<p class="rest soft">${number(hidden)} more ${hidden === 1 ? "is" : "are"} outside your token's scope.</p>`}</div></section>`;
+        ${hidden > 0 && html`<p class="rest soft">${number(hidden)} more ${hidden === 1 ? "is" : "are"} outside your token's scope, and may have changed an account or the period lock.</p>`}</div></section>`;
 }

@@ -4,14 +4,14 @@ import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { Actions } from "./actions.js";
 import { AccountLink, BlockLink, Code, Day, Facts, Freshness, Note, QueryResult, Timestamp, Title, useLiveQuery } from "./components.js";
-import { Signers } from "./controls.js";
 import { Decline } from "./declines.js";
 import { Payload } from "./fields.js";
 import { fetchFresh, transferPath } from "./history.js";
+import { MarkNotes, Signers, useMarks } from "./marks.js";
 import { Money, negate, netPostings, signOf } from "./money.js";
 import { TransferProof } from "./page_proofs.js";
 import { padded, refundedOf, totalsOf } from "./remainders.js";
-import { GroupWarning, Story, useStory } from "./story.js";
+import { Story, useStory } from "./story.js";
 import { transferActions } from "./transfer_actions.js";
 import { Status, Totals, amountsOf, kindText, transferAddress } from "./transfers.js";
 import { zonedMoment } from "./format.js";
@@ -30,6 +30,7 @@ export function TransferView({ subject: id, clusterState: { cluster }, access })
 
 function Transfer({ transfer, cluster, access, reload }) {
   const story = useStory(transfer, cluster?.applied_index);
+  const marks = useMarks(transfer, access);
   const isOpenHold = transfer.kind === "hold" && transfer.status === "held" && transfer.remaining?.length > 0;
   const amounts = isOpenHold ? totalsOf(transfer.remaining) : amountsOf(transfer);
   const kind = isOpenHold && JSON.stringify(amounts) !== JSON.stringify(amountsOf(transfer)) ? "Still on hold" : kindText(transfer.kind);
@@ -37,7 +38,6 @@ function Transfer({ transfer, cluster, access, reload }) {
   const captures = transfer.kind === "hold" && story.data?.isWhole ? story.data.steps.filter((step) => step.kind === "capture" && step.remaining?.length > 0) : [];
   const subjects = captures.length === 1 ? [transfer, ...captures] : [transfer];
   const actions = subjects.flatMap((subject) => transferActions(subject, access, cluster)).map((action, place) => ({ ...action, isMain: action.isMain && place === 0 }));
-  const hold = transfer.kind === "capture" ? story.data?.steps.find(({ id }) => id === transfer.original) : undefined;
   const reloadAll = () => {
     reload();
     story.retry();
@@ -49,10 +49,10 @@ function Transfer({ transfer, cluster, access, reload }) {
         access=${access} cluster=${cluster} onRecorded=${reloadAll} /></div></div>
     <${Freshness} data=${{ ...transfer, read_index: cluster?.applied_index }} />
     <${Outcome} transfer=${transfer} />
-    <${GroupWarning} story=${story} transfer=${transfer} />
+    <${MarkNotes} marks=${marks} transfer=${transfer} />
     ${transfer.postings.length > 0 && html`<section aria-label="Postings" class="panel"><${Postings} postings=${netPostings(transfer.postings)} /></section>`}
     <${Story} story=${story} transfer=${transfer} access=${access} />
-    <section class="card"><h2>Details</h2><${Details} transfer=${transfer} hold=${hold} access=${access} /></section>
+    <section class="card" aria-busy=${marks.isLoading}><h2>Details</h2><${Details} transfer=${transfer} marks=${marks.data} /></section>
     ${transfer.metadata !== null && html`<section class="card"><h2>Metadata</h2><${Payload} payload=${transfer.metadata} /></section>`}
     <${TransferProof} transfer=${transfer} cluster=${cluster} />`;
 }
@@ -64,7 +64,7 @@ function Outcome({ transfer }) {
   if (transfer.reason) return note("bad", html`<${Decline} decline=${transfer} />`);
   if (kind === "increase") {
     return note("idle", html`This request ${transfer.postings.length ? "reserved more money for a hold" : "extended a hold"}. No money moved.
-      It left the hold open until <${Timestamp} at=${transfer.expires_at} show=${zonedMoment} />.`);
+      ${" "}It left the hold open until <${Timestamp} at=${transfer.expires_at} show=${zonedMoment} />.`);
   }
   if (status === "held") {
     return note("warn", html`${remaining.length ? html`<${Totals} of=${totalsOf(remaining)} /> is reserved but has not moved.` : "Nothing is reserved."}
@@ -98,7 +98,7 @@ const Postings = ({ postings }) => html`
 
 const Held = ({ amount }) => signOf(amount) > 0 && html`<div><small><${Money} amount=${amount} /> held</small></div>`;
 
-const Details = ({ transfer, hold, access }) => html`<${Facts} rows=${[
+const Details = ({ transfer, marks = {} }) => html`<${Facts} rows=${[
   ["Memo", transfer.memo && html`<span class="text" dir="auto">${transfer.memo}</span>`],
   ["Reference", transfer.reference && html`<a href=${addressOf("transfers", null, { reference: transfer.reference })}><bdi>${transfer.reference}</bdi></a>`],
   [transfer.kind === "reverse" ? "Refund of" : "Hold", transfer.original && html`<a class="code" href=${transferAddress(transfer.original)}>${transfer.original}</a>`],
@@ -106,8 +106,8 @@ const Details = ({ transfer, hold, access }) => html`<${Facts} rows=${[
   ["Released", transfer.released?.length > 0 ? transfer.released.map(({ account, amount, currency }) => html`
     <div><${Money} amount=${amount} currency=${currency} /> in <${AccountLink} account=${account} /></div>`) : null],
   ["Author", transfer.author],
-  ["Signed by", transfer.signers.length > 0 ? html`<${Signers} key=${transfer.id} transfer=${transfer} access=${access} />` : null],
-  ["Hold signed by", hold?.signers.length > 0 ? html`<${Signers} key=${hold.id} transfer=${hold} access=${access} />` : null],
+  ["Signed by", transfer.signers.length > 0 ? html`<${Signers} keys=${transfer.signers} unlisted=${marks.unlisted} />` : null],
+  ["Hold signed by", marks.holdKeys?.length > 0 ? html`<${Signers} keys=${marks.holdKeys} unlisted=${marks.unlistedOfHold} />` : null],
   ["Booking date", html`<${Day} date=${transfer.date} />`],
   ["Recorded", html`<${Timestamp} at=${transfer.timestamp} show=${zonedMoment} />, in block <${BlockLink} index=${transfer.index} />`],
   ["Id", html`<${Code} text=${transfer.id} what="the id" isWhole />`],

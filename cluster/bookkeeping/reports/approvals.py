@@ -1,40 +1,64 @@
 """The journal tags that show how a transfer relates to the controls of its accounts.
 
+The *steps* of an entry are the entry itself and, for a capture, its hold and each earlier increase
+that reserved money. `node/web/marks.js` follows the same rules:
+
+- A `hold-key` signed the hold and each of those increases.
+- A key is listed if an account that the entry debits listed it when the key signed for that
+  account's money. The ledger checks no other keys, and a client can name any other account.
+- An entry has the group tags of all its steps.
+
 Statements lack originals, groups and keys, so the tags come from the blocks that can have them.
 hledger matches a part of a tag's name, so no name here may contain the name of another tag.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict
-from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import groupby, islice
 from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
 
 from bitnexus.consensus.accounts.operations import (
     Capture,
+    Increase,
     LockPeriod,
     Movement,
     Reverse,
     TransferTerms,
     Update,
 )
-from bitnexus.consensus.accounts.parties import parties_of
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable
+    from collections.abc import AsyncIterator, Iterable, Iterator
 
-    from bitnexus.consensus.accounts.results import Decision
+    from bitnexus.consensus.accounts.results import AccountState, Decision
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.protocol.account_types import Account, PeriodLock, Statement
+    from bitnexus.node.protocol.shapes import BlockDetail
 
     Tags = list[tuple[str, str]]
 
 _ENTRIES_PER_PAGE: Final = 1_000
+_CONCURRENT_BLOCKS: Final = 16
+_SMALL_BLOCK_TRANSACTIONS: Final = 64
+"""Larger blocks are read one at a time, because several could time out on a slow link."""
+_FOLLOW_UPS: Final = frozenset({"capture", "increase", "reverse"})
+
+
+@dataclass
+class _Hold:
+    """What a hold and its increases so far pass on to a capture."""
+
+    keys: dict[bytes, set[str]] = field(default_factory=dict)
+    """Each key that signed all of them, with the payers that did not list it at one of them."""
+    group_tags: Tags = field(default_factory=list)
 
 
 class Approvals:
@@ -46,15 +70,17 @@ class Approvals:
         self._ledger = ledger
         self._index = index
         self._row_count = 0
-        self._holds: dict[bytes, Tags] = {}
-        """The tags that each hold passes on to its captures."""
+        self._large_blocks: set[int] = set()
+        self._holds: dict[bytes, _Hold] = {}
 
     def add(self, page: Statement) -> None:
-        """Select the blocks of a statement's captures, reversals and signed transfers."""
+        """Select the blocks of a statement's follow-ups and signed transfers."""
         self._row_count += len(page.rows)
-        self.blocks.update(
-            row.index for row in page.rows if row.signers or row.kind in {"capture", "reverse"}
-        )
+        for row in page.rows:
+            if row.signers or row.kind in _FOLLOW_UPS:
+                self.blocks.add(row.index)
+            if row.position >= _SMALL_BLOCK_TRANSACTIONS:
+                self._large_blocks.add(row.index)
 
     async def add_updates(self, account: Account) -> None:
         """Select the blocks of an account's updates, after `add` has received its statement."""
@@ -73,12 +99,23 @@ class Approvals:
                 if entry.kind == "update" and entry.index <= self._index:
                     self.blocks.add(entry.index)
                     updates -= 1
+                    if entry.position >= _SMALL_BLOCK_TRANSACTIONS:
+                        self._large_blocks.add(entry.index)
             if (after := page.next) is None:
                 break
 
-    async def tags_in(self, index: int) -> AsyncIterator[tuple[int, Tags]]:
+    async def read_blocks(self) -> AsyncIterator[BlockDetail]:
+        """Yield the selected blocks in ascending order."""
+        for is_large, indexes in groupby(sorted(self.blocks), self._large_blocks.__contains__):
+            while window := list(islice(indexes, 1 if is_large else _CONCURRENT_BLOCKS)):
+                reads = map(self._read_block, window)
+                for outcome in await asyncio.gather(*reads, return_exceptions=True):
+                    if isinstance(outcome, BaseException):
+                        raise outcome
+                    yield outcome
+
+    def tags_in(self, block: BlockDetail) -> Iterator[tuple[int, Tags]]:
         """Yield the position and the tags of transfers. Pass the blocks in ascending order."""
-        block = await self._ledger.block(index)
         decisions = list(map(decode_decision, block.stored_decisions))
         first = block.transaction_count - len(decisions)
         accepted = [pair for pair in enumerate(decisions, first) if pair[1].reason is None]
@@ -89,42 +126,51 @@ class Approvals:
         for position, decision in accepted:
             if isinstance(decision.operation.terms, Movement):
                 group = changes.get(_group_start(decision, position), [])
-                if tags := await self._tags_of(decision, index, group):
+                if tags := self._tags_of(decision, group):
                     yield position, tags
 
-    async def _tags_of(self, decision: Decision, index: int, group: Tags) -> Tags:
+    async def _read_block(self, index: int) -> BlockDetail:
+        try:
+            return await self._ledger.block(index)
+        except NotFoundError:
+            # After a failover, the node may lag. A read of a block does not wait, but this does.
+            await self._ledger.period_locks_page(consistency="local", min_index=index, limit=1)
+            return await self._ledger.block(index)
+
+    def _tags_of(self, decision: Decision, group: Tags) -> Tags:
         """Return a transfer's tags. A journal omits holds, so their captures get their tags."""
-        operation = decision.operation
-        terms = operation.terms
-        signers = await self._signers(decision, index)
-        tags = [("unlisted-key", key) for key, is_listed in signers.items() if not is_listed]
-        tags += group
+        terms = decision.operation.terms
+        signed = [signature.key for signature in decision.operation.signatures]
         if isinstance(terms, TransferTerms) and terms.hold_s is not None:
-            if of_hold := [("hold-key", key) for key in signers] + tags:
-                self._holds[operation.id] = of_hold
+            if signed or group:
+                keys = {key: _not_listing(key, decision.accounts) for key in signed}
+                self._holds[decision.operation.id] = _Hold(keys, group)
             return []
-        if isinstance(terms, Capture):
-            tags = self._holds.get(terms.original, []) + tags
+        if isinstance(terms, Increase):
+            if decision.accounts:  # otherwise it only moved the deadline
+                hold = self._holds.get(terms.original, _Hold())
+                keys = {
+                    key: names | _not_listing(key, decision.accounts)
+                    for key, names in hold.keys.items()
+                    if key in signed
+                }
+                group_tags = list(dict.fromkeys(hold.group_tags + group))
+                self._holds[terms.original] = _Hold(keys, group_tags)
+            return []
+        hold = self._holds.get(terms.original, _Hold()) if isinstance(terms, Capture) else _Hold()
+        payers = {state.name for state in decision.accounts if state.amount < 0}
+        unlisted = [key for key, names in hold.keys.items() if payers <= names]
+        unlisted += [key for key in signed if payers <= _not_listing(key, decision.accounts)]
+        tags = [("hold-key", key.hex()) for key in hold.keys]
+        tags += [("unlisted-key", key.hex()) for key in unlisted]
         if isinstance(terms, Capture | Reverse):
             tags.insert(0, ("original", uuid_text(terms.original)))
-        return list(dict.fromkeys(tags))
+        return list(dict.fromkeys(tags + hold.group_tags + group))
 
-    async def _signers(self, decision: Decision, index: int) -> dict[str, bool]:
-        """Return each key that signed, and whether one of the transfer's accounts listed it."""
-        operation = decision.operation
-        if not operation.signatures:
-            return {}
-        signed = [signature.key.hex() for signature in operation.signatures]
-        states = decision.accounts
-        listed = {key.hex() for state in states if state.signers for key in state.signers.keys}
-        # A hold's payee and a source that gave nothing have no state in the decision.
-        parties = parties_of(operation)
-        for name in {*parties.debited, *parties.credited} - {state.name for state in states}:
-            if not listed.issuperset(signed):
-                with suppress(NotFoundError):  # a posting of zero can name any account
-                    account = await self._ledger.account(name, at_index=index, consistency="local")
-                    listed.update(account.keys)
-        return {key: key in listed for key in signed}
+
+def _not_listing(key: bytes, states: Iterable[AccountState]) -> set[str]:
+    """Return the names of the accounts that do not list a key."""
+    return {state.name for state in states if not state.signers or key not in state.signers.keys}
 
 
 def _group_start(decision: Decision, position: int) -> int:

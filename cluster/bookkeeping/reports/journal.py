@@ -28,6 +28,13 @@ _IN_MEMO: Final = re.compile(_ALWAYS + r"|[;|]")
 _IN_TAG: Final = re.compile(_ALWAYS + r"|[,\[]")
 _IN_SPREADSHEET: Final = re.compile(r"^[=+\-@\uff1d\uff0b\uff0d\uff20]|;")
 """Matches the start of a formula, and a separator. hledger copies both to a CSV file unchanged."""
+_LIKE_SEMICOLON: Final = r"\u037e\u061b\ufe14\ufe54\uff1b"
+_LIKE_COMMA: Final = r"\u060c\u201a\ufe50\uff0c"
+_IMITATION: Final = re.compile(
+    rf"[\u202a-\u202e\u2066-\u2069]|(?<= )[{_LIKE_SEMICOLON}]"
+    rf"|[{_LIKE_SEMICOLON}{_LIKE_COMMA}](?=.*(?:signer|hold-key|author):)"
+)
+"""Matches what can reorder a heading or imitate its tags, but not the punctuation of prose."""
 
 
 class Journal:
@@ -121,7 +128,11 @@ class Journal:
 
     def _text(self, special: re.Pattern[str], text: str) -> str:
         text = _escaped(special, text)
-        return _escaped(_IN_SPREADSHEET, text) if self._trail else text
+        if self._trail is None:
+            return text
+        if special is not _IN_ACCOUNT:  # a posting has no tags
+            text = _escaped(_IMITATION, text)
+        return _escaped(_IN_SPREADSHEET, text)
 
     def _signed(self, amount: Decimal) -> Decimal:
         return EXACT.minus(amount) if self._is_mirrored else amount

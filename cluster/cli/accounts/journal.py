@@ -124,7 +124,9 @@ async def _write(
 
 async def _add_approvals(books: Journal, approvals: Approvals) -> None:
     with progress_bar("read blocks", total=len(approvals.blocks)) as move:
-        for number, index in enumerate(sorted(approvals.blocks), 1):
-            async for position, tags in approvals.tags_in(index):
-                books.add_tags(index, position, tags)
+        number = 0
+        async for block in approvals.read_blocks():
+            for position, tags in approvals.tags_in(block):
+                books.add_tags(block.index, position, tags)
+            number += 1
             move(number)

@@ -8,14 +8,15 @@ import subprocess
 import pytest
 
 from tests.programs import require_program
-from tests.support.approval_cases import record_cases
+from tests.support.approval_cases import Cases
+from tests.support.seeded_approvals import seeded_cases
 
 NEW_TAGS = "original|hold-key|unlisted-key|group-account|group-period"
 
 
 @pytest.fixture(scope="module")
 def cases(served, tmp_path_factory):
-    return record_cases(served, tmp_path_factory.mktemp("keys"))
+    return Cases(served, tmp_path_factory.mktemp("keys"))
 
 
 def hledger(file, query):
@@ -25,34 +26,63 @@ def hledger(file, query):
     return {row["code"] for row in csv.DictReader(text.splitlines())}
 
 
+def check_tags(journal, case, name):
+    (heading,) = re.findall(rf".*\({case.entry.id}\).*", journal)
+    tags = {
+        "original": [case.entry.original] if case.entry.original else [],
+        "hold-key": case.hold_keys,
+        "unlisted-key": case.unlisted,
+        "group-account": case.accounts,
+        "group-period": case.periods,
+    }
+    expected = sorted((tag, value) for tag, values in tags.items() for value in values)
+    assert expected == sorted(re.findall(rf"[,;] ({NEW_TAGS}): ([^,]*)", heading)), name
+
+
 def test_each_entry_has_exactly_its_tags(command, cases):
     journal = command("journal --authors").stdout
-    listed = [("hold-key", key) for key in cases.listed]
-    foreign = [("unlisted-key", key) for key in cases.foreign]
-    expected = {
-        "approved": [],
-        "capture": [("original", cases.hold.id), *listed],
-        "reversal": [("original", cases.entries["approved"].id), *foreign],
-        "foreign capture": [
-            ("original", cases.foreign_hold.id),
-            *(("hold-key", key) for key in cases.foreign),
-            *foreign,
-        ],
-        "idle source": [],
-        "posting of zero": [("original", cases.entries["idle source"].id), *foreign],
-        "capture of a group": [
-            ("original", cases.entries["capture of a group"].original),
-            ("group-account", "bob"),
-        ],
-        "before the keys": foreign,
-        "unfrozen": [("group-account", "ada%2C kind: x")],
-        "reopened": [("group-period", "none"), ("group-period", "2020-01-31")],
-        "only metadata": [],
-    }
-    assert expected.keys() == cases.entries.keys()
-    for name, transfer in cases.entries.items():
-        (heading,) = re.findall(rf".*\({transfer.id}\).*", journal)
-        assert expected[name] == re.findall(rf"[,;] ({NEW_TAGS}): ([^,]*)", heading), name
+    for name, case in cases.named.items():
+        check_tags(journal, case, name)
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.thorough) for n in (1, 2))]
+)
+def test_seeded_entries_have_the_tags_of_the_model(served, command, cases, tmp_path, seed):
+    seeded = seeded_cases(served, tmp_path, seed, rounds=200)
+    journal = command("journal --authors").stdout
+    for case in seeded:
+        check_tags(journal, case, case.entry)
+    assert any(case.hold_keys and not case.unlisted for case in seeded)
+
+
+def test_text_cannot_imitate_tags_and_prose_is_unchanged(served, command, cases, tmp_path):
+    bank, ada, _ = served.open()
+    prose = (
+        "\u03c4\u03b9\u037e \u03bd\u03b1\u03b9",
+        "\u7532\uff1b\u4e59\uff0c10:30",
+        "\u05d0\u200f1",
+    )
+    imitations = (
+        "x\u037e signer: k",
+        "x \uff1b kind: k",
+        "x\uff0c author: k",
+        "x\u202ek",
+        "\u2067k",
+    )
+    with served.ledger() as ledger:
+        ids = {
+            text: ledger.transfer(bank, ada, "1", "EUR", memo=text, reference=text).id
+            for text in (*prose, *imitations)
+        }
+    journal = command("journal --authors").stdout
+    (tmp_path / "books.journal").write_text(journal)
+    for text in prose:
+        assert {ids[text]} == hledger(tmp_path / "books.journal", f"desc:^{text}$")
+        assert {ids[text]} == hledger(tmp_path / "books.journal", f"tag:reference=^{text}$")
+    for text in imitations:
+        (heading,) = re.findall(rf".*\({ids[text]}\).*", journal)
+        assert heading.isascii()
 
 
 def test_queries_on_the_former_tags_keep_their_results(command, cases, tmp_path):
@@ -65,8 +95,8 @@ def test_queries_on_the_former_tags_keep_their_results(command, cases, tmp_path)
     ):
         old = hledger(tmp_path / "old.journal", f"tag:{query}")
         assert old == hledger(tmp_path / "new.journal", f"tag:{query}"), query
-    capture = cases.entries["capture"].id
-    assert {capture} == hledger(tmp_path / "new.journal", f"tag:hold-key={cases.listed[0]}")
+    captures = {case.entry.id for case in cases.named.values() if case.hold_keys == cases.listed}
+    assert captures == hledger(tmp_path / "new.journal", f"tag:hold-key={cases.listed[0]}")
 
 
 def test_a_journal_without_authors_has_no_new_tag(command, cases):
@@ -74,7 +104,7 @@ def test_a_journal_without_authors_has_no_new_tag(command, cases):
 
 
 def test_an_earlier_journal_ignores_later_changes(command, cases):
-    index = cases.entries["unfrozen"].index
+    index = cases.named["increase of a group"].entry.index
     journal = command(f"journal --authors --at-index {index}").stdout
     assert ["group-account"] == re.findall(r"group-\w+", journal)
 
