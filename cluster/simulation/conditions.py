@@ -52,6 +52,11 @@ class Conditions:
         """The time that this network adds to each deadline for progress."""
         return ceil(SLACK_ROUND_TRIPS * self.round_trip_us / 1e6 + SLACK_BYTES / self.bytes_per_s)
 
+    def slack_for_s(self, sent_bytes: int) -> int:
+        """Return the slack if the busiest connection has carried only `sent_bytes`."""
+        travel_s = ceil(SLACK_ROUND_TRIPS * self.round_trip_us / 1e6)
+        return min(self.slack_s, travel_s + int(sent_bytes / self.bytes_per_s))
+
 
 def draw_conditions(random: Random, *, has_groups: bool) -> Conditions:
     distant_us = int(MAX_ROUND_TRIP_US / ROUND_TRIP_SPAN ** random.random())

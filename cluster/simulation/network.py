@@ -80,6 +80,8 @@ class Network:
         """The messages that may have arrived more than once."""
         self.delayed: Counter[Link] = Counter()
         """The number of messages that slow links have delayed or dropped."""
+        self.sent_bytes: Counter[tuple[int, int, Channel]] = Counter()
+        """The bytes that each connection has accepted since this counter was last cleared."""
         self.rewrites: dict[SimulatedFault, Callable[[int, bytes], bytes | None]] = {}
         """The faults that alter a sender's message. Each returns None if it does not apply."""
 
@@ -166,6 +168,7 @@ class Network:
         due_us = max(due_us, self._last_due.get(wire, 0))
         due_us += int(size * MICROS_PER_SECOND / self._conditions.bytes_per_s)
         self._last_due[wire] = due_us
+        self.sent_bytes[wire] += size
         return due_us
 
     def _late_us(self, link: Link, size: int) -> int | None:

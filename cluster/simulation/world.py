@@ -158,7 +158,7 @@ class World:
         has_accounts = scenario.workload != "records"
         choices = (QueueLimits(), QueueLimits(), SMALL_QUEUE, *[SHORT_OF_BYTES] * has_accounts)
         self.limits = scenario.conditions.small_blocks or scenario.stream("world").choice(choices)
-        self._slack_s = scenario.conditions.slack_s
+        self._is_after_outage = False
         # Some seeds make reads of accounts miss the cache, exceed the budget or miss the index.
         random = scenario.stream("books")
         cached, work_us = (
@@ -223,6 +223,18 @@ class World:
         return bool(kinds & MEMBER_FAULTS) or any(
             rates.get(kind, 0.0) > 0.0 for kind in REACHES_MEMBERS
         )
+
+    @property
+    def _slack_s(self) -> int:
+        """The time that the network adds to a deadline.
+
+        After an outage, only the bytes that were really sent count, because the time for a large
+        backlog would hide a backoff that continues.
+        """
+        conditions = self.scenario.conditions
+        if not self._is_after_outage:
+            return conditions.slack_s
+        return conditions.slack_for_s(max(self.network.sent_bytes.values(), default=0))
 
     def _make_machines(self) -> list[MemberSlot]:
         scenario, sites = self.scenario, []
@@ -321,6 +333,8 @@ class World:
             self._lead_again(machine)
         self._retry_unresolved()
         if maybe_run_outage(self, self._members()):
+            self._is_after_outage = True
+            self.network.sent_bytes.clear()
             self._settle_requests(PROGRESS_S)
             self._await(lambda: not self._damaged(), lambda: "blocks are still damaged")
             self._probe_members()
@@ -328,14 +342,15 @@ class World:
     def _probe_members(self) -> None:
         """Check that every node serves reads and writes, and that all heads converge."""
         members = self._members()
-        end_us = self.queue.now_us + (PROGRESS_S + self._slack_s) * MICROS_PER_SECOND
+        within_s = PROGRESS_S + self._slack_s
+        end_us = self.queue.now_us + within_s * MICROS_PER_SECOND
         # Probe reads first, because a read must not depend on a new write.
         self.clients.probe(members)
         self.queue.run_until(end_us, stop=lambda: not self.clients.probes_open)
-        self._check_probes("read")
+        self._check_probes("read", within_s)
         self.clients.probe_writes(members)
         self.queue.run_until(end_us, stop=lambda: not self.clients.probes_open)
-        self._check_probes("commit")
+        self._check_probes("commit", within_s)
         settled_us = end_us + SETTLE_S * MICROS_PER_SECOND
         has_converged = partial(_have_converged, members, len(self.watch.committed))
         self.queue.run_until(settled_us, stop=has_converged)
@@ -343,10 +358,10 @@ class World:
         self.queue.run_until(settled_us, stop=lambda: not self._damaged())
         assert not self._damaged(), self._stuck("blocks are still damaged after healing")
 
-    def _check_probes(self, what: str) -> None:
+    def _check_probes(self, what: str, within_s: int) -> None:
         names = ", ".join(self.clients.probes_open)
         assert not names, self._stuck(
-            f"no {what} at some node {PROGRESS_S + self._slack_s} s after healing ({names})"
+            f"no {what} at some node {within_s} s after healing ({names})"
         )
 
     def _stuck(self, failure: str) -> str:
@@ -425,11 +440,11 @@ class World:
     def _await(
         self, is_done: Callable[[], bool], failure: Callable[[], str], within_s: int = PROGRESS_S
     ) -> None:
-        within_s += self._slack_s
-        end_us = self.queue.now_us + within_s * MICROS_PER_SECOND
+        began_us = self.queue.now_us
         while not is_done():
-            assert self.queue.now_us < end_us, self._stuck(
-                f"{failure()} after healing and waiting {within_s} s"
+            limit_s = within_s + self._slack_s
+            assert self.queue.now_us < began_us + limit_s * MICROS_PER_SECOND, self._stuck(
+                f"{failure()} after healing and waiting {limit_s} s"
             )
             self.queue.run_until(self.queue.now_us + POLL_US)
 

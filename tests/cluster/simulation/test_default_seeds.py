@@ -141,6 +141,19 @@ def test_default_seeds_detect_a_planted_defect(violation):
         assert any(re.search(violation, result.violation or "") for result in results)
 
 
+@pytest.mark.parametrize(
+    ("violation", "seed"),
+    [("waiting 5 s: .* 3 pending writes", 277), ("still damaged .* cannot read the blocks", 979)],
+)
+def test_a_slow_link_does_not_hide_a_backoff_after_an_outage(violation, seed):
+    scenario = from_seed(seed)
+    assert scenario.conditions.slack_s > 20
+    assert simulate(scenario).violation is None
+    _, *plant = PLANTS[violation]
+    with Defect(violation, (plant,), violation).planted():
+        assert re.search(violation, simulate(scenario).violation or "")
+
+
 def test_a_refused_write_must_not_commit_even_after_a_duplicated_message():
     plant = Intake, "_admit", refuses_what_fills
     with Defect("a queued write is refused", (plant,), "was rejected").planted():
