@@ -451,14 +451,17 @@ class World:
     def _settle_members(self) -> None:
         """Check that the membership converges to the administrator's desired membership."""
         self.administrator.finish()
-        within_s = SETTLE_MEMBERS_S + REJOIN_S + self._slack_s
-        end_us = self.queue.now_us + within_s * MICROS_PER_SECOND
-        while not self.administrator.is_settled and self.queue.now_us < end_us:
+        began_us = self.queue.now_us
+        earlier_rejoins = self.administrator.rejoins.count
+        while not self.administrator.is_settled:
+            within_s = SETTLE_MEMBERS_S + self._slack_s
+            if self.administrator.rejoins.count > earlier_rejoins:
+                within_s += REJOIN_S
+            assert self.queue.now_us < began_us + within_s * MICROS_PER_SECOND, self._stuck(
+                f"the membership has not converged {within_s} s after healing "
+                f"({self.administrator.describe()})"
+            )
             self.queue.run_until(self.queue.now_us + POLL_US)
-        assert self.administrator.is_settled, self._stuck(
-            f"the membership has not converged {within_s} s after healing "
-            f"({self.administrator.describe()})"
-        )
 
     def _members(self) -> list[Machine]:
         keys = self.watch.members.present.keys

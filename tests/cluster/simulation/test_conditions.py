@@ -6,6 +6,7 @@ import pytest
 from nacl.exceptions import BadSignatureError
 from nacl.signing import SigningKey
 
+from bitnexus.cluster.simulation.administrator import Administrator
 from bitnexus.cluster.simulation.faults import Scenario
 from bitnexus.cluster.simulation.known_signatures import remember_signatures
 from bitnexus.cluster.simulation.plans import from_seed
@@ -58,6 +59,17 @@ def test_a_node_that_refuses_every_member_stays_behind_without_the_operator(monk
     result = simulate(failed.scenario)
     assert result.violation is None
     assert REJOINED in result.coverage
+
+
+@pytest.mark.parametrize(("rejoins", "within_s"), [(0, 20), (1, 31)])
+def test_only_a_rejoin_extends_the_deadline_of_the_membership(monkeypatch, rejoins, within_s):
+    def is_settled(administrator):
+        administrator.rejoins.count += rejoins
+        return False
+
+    monkeypatch.setattr(Administrator, "is_settled", property(is_settled))
+    result = simulate(Scenario(0, nodes=3, seconds=0.001, profile="membership", clients=1))
+    assert f"has not converged {within_s} s after healing" in result.violation
 
 
 def test_only_the_exact_signature_is_remembered():
