@@ -10,7 +10,7 @@ invariant or an exception in the production code ends the run as a violation.
 from __future__ import annotations
 
 import gc
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final
@@ -79,6 +79,8 @@ EXPIRY_S: Final = 4
 """The time within which an idle cluster must switch its format, or expire the due holds."""
 SUPERVISED_S: Final = 0.3
 SETTLE_S: Final = 2
+SHORT_RUN_S: Final = 10
+"""The longest run without the cycle collector. A long run would need twice the memory."""
 NAMED_IDS: Final = 3
 SPARES: Final = 2
 """The number of spare machines in addition to the initial members."""
@@ -121,8 +123,9 @@ def simulate(scenario: Scenario, *, readable: bool = False) -> Result:
     """Run a scenario to its end or first violation. `readable` also keeps a text trace."""
     world = World(scenario, readable=readable)
     violation = None
+    is_short = scenario.seconds <= SHORT_RUN_S
     try:
-        with remember_signatures(), _no_garbage_collection():
+        with remember_signatures(), _no_garbage_collection() if is_short else nullcontext():
             world.run()
     except FAILURES as error:
         violation = f"{type(error).__name__}: {error}"

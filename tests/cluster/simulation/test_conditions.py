@@ -1,5 +1,6 @@
 """The conditions that seeds draw, the operator that acts on alarms, and known signatures."""
 
+import gc
 from dataclasses import replace
 
 import pytest
@@ -70,6 +71,14 @@ def test_only_a_rejoin_extends_the_deadline_of_the_membership(monkeypatch, rejoi
     monkeypatch.setattr(Administrator, "is_settled", property(is_settled))
     result = simulate(Scenario(0, nodes=3, seconds=0.001, profile="membership", clients=1))
     assert f"has not converged {within_s} s after healing" in result.violation
+
+
+@pytest.mark.parametrize(("seconds", "collects"), [(6.0, False), (60.0, True)])
+def test_only_a_short_run_suspends_the_garbage_collector(monkeypatch, seconds, collects):
+    states = []
+    monkeypatch.setattr(World, "run", lambda _world: states.append(gc.isenabled()))
+    simulate(Scenario(0, seconds=seconds))
+    assert [collects] == states
 
 
 def test_only_the_exact_signature_is_remembered():
