@@ -61,6 +61,8 @@ def _describe(machine: Machine, names: dict[MemberId, str]) -> str:
         facts.append(f"rejects {' and '.join(unknown)} as unknown")
     if load.waiting or load.waiting_bytes:
         facts.append(f"has {load.waiting} pending writes of {load.waiting_bytes} bytes")
+    if replica.pending_reads:
+        facts.append(f"has {replica.pending_reads} pending reads")
     if load.queued:
         facts.append(f"has {load.queued} unsealed writes")
     if replica.block_repair.damaged:

@@ -24,6 +24,7 @@ from bitnexus.node.member.build_outcome import queue_full, timed_out
 from bitnexus.node.member.deduplication import Deduplicator
 from bitnexus.node.member.expiries import ExpirySchedule
 from bitnexus.node.member.intake import Intake
+from bitnexus.node.member.reads import ReadBarriers
 from bitnexus.node.member.recorded_retries import RecordedRetries
 from bitnexus.node.member.replica import Replica
 from bitnexus.node.member.submissions import Submissions
@@ -152,6 +153,18 @@ def test_a_slow_link_does_not_hide_a_backoff_after_an_outage(violation, seed):
     _, *plant = PLANTS[violation]
     with Defect(violation, (plant,), violation).planted():
         assert re.search(violation, simulate(scenario).violation or "")
+
+
+def test_a_stuck_read_appears_in_the_trace_and_in_the_state_of_its_node():
+    scenario = Scenario(0, nodes=3, seconds=0.001, profile="calm", clients=1)
+    assert " serves the read of " in "".join(simulate(scenario, readable=True).trace)
+    plant = ReadBarriers, "release", DOES_NOTHING
+    with Defect("no read completes", (plant,), "no read").planted():
+        result = simulate(scenario, readable=True)
+        assert simulate(scenario).trace_hash == result.trace_hash
+    assert re.search(r"node1 is [^;]* has \d pending reads", result.violation)
+    assert "node1 receives a read" in "".join(result.trace)
+    assert " serves the read of " not in "".join(result.trace)
 
 
 def test_a_refused_write_must_not_commit_even_after_a_duplicated_message():
