@@ -57,6 +57,26 @@ class Conditions:
         travel_s = ceil(SLACK_ROUND_TRIPS * self.round_trip_us / 1e6)
         return min(self.slack_s, travel_s + int(sent_bytes / self.bytes_per_s))
 
+    def describe(self) -> str:
+        """Return the conditions that differ from the defaults."""
+        facts = []
+        if self.round_trip_us:
+            facts.append(f"round trip {self.round_trip_us / 1_000:.1f} ms")
+        if self.bytes_per_s < inf:
+            facts.append(f"bandwidth {self.bytes_per_s / 1_000:,.0f} kB/s")
+        if self.max_append_bytes == 1:
+            facts.append("one block per append")
+        elif self.max_append_bytes != MAX_APPEND_BYTES:
+            facts.append(f"{self.max_append_bytes:,} bytes per append")
+        if self.small_blocks is not None:
+            facts.append(f"{self.small_blocks.block_transactions} transactions per block")
+            facts.append(f"{self.small_blocks.transactions} transactions per queue")
+        if self.adds_read_replicas:
+            facts.append("new members start as read replicas")
+        if not self.scrubs_intact_chains:
+            facts.append("only damaged chains are scrubbed")
+        return ", ".join(facts) or "default"
+
 
 def draw_conditions(random: Random, *, has_groups: bool) -> Conditions:
     distant_us = int(MAX_ROUND_TRIP_US / ROUND_TRIP_SPAN ** random.random())

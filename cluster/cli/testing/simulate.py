@@ -295,6 +295,7 @@ def _write_trace(directory: Path, result: Result) -> Path:
     head = [
         f"seed {scenario.seed}, {size} of {what}, random faults: {_join(injected_kinds(result))}",
         f"trace hash {result.trace_hash}; {result.violation or 'no violation'}",
+        f"conditions: {scenario.conditions.describe()}",
         "columns: ms, then for each node its role, term and last/saved/commit/applied index",
     ]
     return _write_lines(directory / name, [*head, *result.trace])
@@ -375,6 +376,7 @@ def _describe_shrunk(shrunk: Result) -> list[str]:
     return [
         f"minimized, {_headline(shrunk)}",
         f"  random faults that remain: {_join(injected_kinds(shrunk))}",
+        f"  conditions: {shrunk.scenario.conditions.describe()}",
         f"  replay: {_command(shrunk)}",
     ]
 

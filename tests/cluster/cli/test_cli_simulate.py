@@ -3,6 +3,7 @@
 import json
 import re
 import shlex
+from dataclasses import replace
 from itertools import islice
 
 import pytest
@@ -76,6 +77,9 @@ def test_the_first_failure_is_minimized_before_the_next_seed_runs(tmp_path):
     assert 1 == done.stderr.count("minimized")
     assert "random faults that remain: none" in done.stdout
     assert "--only none" in done.stdout
+    conditions = f"conditions: {replace(from_seed(0), workload='records').conditions.describe()}\n"
+    assert conditions in done.stdout
+    assert conditions in next(tmp_path.iterdir()).read_text()
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -8,6 +8,7 @@ from nacl.exceptions import BadSignatureError
 from nacl.signing import SigningKey
 
 from bitnexus.cluster.simulation.administrator import Administrator
+from bitnexus.cluster.simulation.conditions import SMALL_BLOCKS, Conditions
 from bitnexus.cluster.simulation.faults import Scenario
 from bitnexus.cluster.simulation.known_signatures import remember_signatures
 from bitnexus.cluster.simulation.plans import from_seed
@@ -42,6 +43,15 @@ def test_default_seeds_draw_round_trips_up_to_200_ms():
     round_trips_us = [from_seed(seed).conditions.round_trip_us for seed in range(200)]
     assert 0 == min(round_trips_us)
     assert 180_000 < max(round_trips_us) <= 200_000
+
+
+def test_a_description_names_only_the_conditions_that_differ_from_the_defaults():
+    assert "default" == Conditions().describe()
+    slow = Conditions(round_trip_us=12_500, bytes_per_s=5e4)
+    assert "round trip 12.5 ms, bandwidth 50 kB/s" == slow.describe()
+    small = Conditions(max_append_bytes=1, small_blocks=SMALL_BLOCKS)
+    expected = "one block per append, 2 transactions per block, 16 transactions per queue"
+    assert expected == small.describe()
 
 
 def test_varied_conditions_reach_their_states():
