@@ -1,4 +1,4 @@
-"""A simulated operator that runs `bitnexus node rejoin`, but only when the manual says so.
+"""A simulated operator that runs `bitnexus node rejoin` only in the documented cases.
 
 A node accepts only the keys that its own chain names. If it refuses a member for `ALARM_S`, that
 member's alarm names the command (see `node.peers.refusals`). The manual also prescribes the command
