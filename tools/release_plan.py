@@ -50,7 +50,7 @@ def _thorough(*arguments: str) -> str:
 
 GATE: Final[Checks] = {
     "static": ("python -m tools.check static",),
-    "seeds": (*_simulations(0, default=300, chaos=50, stalls=20), _thorough(*FAILED_SEEDS)),
+    "seeds": (*_simulations(0, default=600, chaos=50, stalls=20), _thorough(*FAILED_SEEDS)),
     "tests": ("python -m tools.check tests --all",),
     # The step `tests` upgrades from the latest release.
     "upgrades": (_thorough("-m", "thorough", *UPGRADE_TESTS),),
@@ -65,7 +65,7 @@ GATE: Final[Checks] = {
 def jobs(seed: int) -> Checks:
     """Return the jobs. Each search starts at `seed`."""
     return {
-        "new-seeds": _simulations(seed, default=2_000, chaos=1_000, stalls=300),
+        "new-seeds": _simulations(seed, default=4_000, chaos=1_000, stalls=300),
         "soak": ("python -m tools.bench.soak",),
         "chaos": (f"bitnexus chaos run --nodes 5 --seconds 1200 --seed {seed}",),
         "disasters": (f"python -m tests.cluster.disasters.generator --seeds {seed}:{seed + 60}",),
