@@ -9,9 +9,11 @@ import os
 import signal
 import time
 from collections import Counter
+from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from itertools import chain, islice
-from multiprocessing import get_context
+from multiprocessing import resource_tracker
+from multiprocessing.context import SpawnContext, SpawnProcess
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario
@@ -33,6 +35,7 @@ MIN_SECONDS: Final = 0.06
 DECIMALS: Final = 3
 """The precision of a shrunk duration, low enough to be passed exactly on a command line."""
 _MARGIN_S: Final = 0.01
+_STOP_SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 KEY_STATES: Final = (
     "leaders elected",
     "tails truncated",
@@ -124,10 +127,27 @@ def _results(
     if len(first_jobs) <= 1:
         yield from map(_timed, chain(first_jobs, jobs))
         return
-    # Ctrl-C reaches the workers too, but only this process reports it.
-    ignored = (signal.SIGINT, signal.SIG_IGN)
-    with get_context("spawn").Pool(len(first_jobs), signal.signal, ignored) as pool:
+    # A signal can reach the whole process group. A worker that dies while it holds a queue's lock
+    # deadlocks the pool, so the children inherit a blocking mask, and only this process reacts.
+    with ExitStack() as stack:
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
+        try:
+            resource_tracker.ensure_running()  # unblocks SIGINT and SIGTERM
+            signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
+            pool = stack.enter_context(_WorkerContext().Pool(len(first_jobs)))
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         yield from pool.imap(_timed, chain(first_jobs, jobs))
+
+
+class _Worker(SpawnProcess):
+    def terminate(self) -> None:
+        """Send SIGKILL, because a worker blocks SIGTERM."""
+        self.kill()
+
+
+class _WorkerContext(SpawnContext):
+    Process = _Worker
 
 
 def _timed(job: Scenario | int) -> tuple[Result | WalksResult, float]:

@@ -17,7 +17,7 @@ import typer
 
 from bitnexus.cluster.chaos.scenario import find_scenario
 from bitnexus.cluster.cli.node_options import JsonOption, with_options
-from bitnexus.cluster.errors import CommandError, ExitCode
+from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.cluster.output import (
     counted,
     print_fields,
@@ -35,7 +35,7 @@ from bitnexus.cluster.simulation.campaign import (
     run_campaign,
     shrink,
 )
-from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario, SimulatedFault
+from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, PROFILES, Scenario, SimulatedFault
 from bitnexus.cluster.simulation.plans import from_file, from_seed
 from bitnexus.cluster.simulation.walks.search import FailedWalk, shrink_walk
 from bitnexus.cluster.simulation.world import Result, simulate
@@ -150,9 +150,11 @@ def simulate_command(*, options: SimulateOptions) -> None:
     seeds, and exits with code 1. KIND is a fault name as shown in the summary. A scenario sets the
     nodes, clients, duration and fault schedule. --profile can add random faults to it. If a
     scheduled fault is skipped or has no effect, the run is incomplete and the command exits with
-    code 22.
+    code 22. An interrupted command prints no summary, and exits with code 130 after Ctrl-C, 129
+    after SIGHUP or 143 after SIGTERM.
     """
-    raise typer.Exit(run_simulate(options))
+    with cleaning_up():
+        raise typer.Exit(run_simulate(options))
 
 
 def run_simulate(options: SimulateOptions) -> ExitCode:
@@ -161,6 +163,7 @@ def run_simulate(options: SimulateOptions) -> ExitCode:
     first_run = _run_of(options, seeds.start)
     if options.seeds is None and options.replay is None:
         print_note(f"drew new seeds. Repeat them with --seeds {_format_seeds(seeds)}")
+    _note_ignored_options(options, first_run.profile)
     reports = _Reports(options)
     count = seeds.stop - seeds.start
     with progress_bar("simulating", total=count) as move:
@@ -170,7 +173,7 @@ def run_simulate(options: SimulateOptions) -> ExitCode:
             on_run=partial(_report_run, move, reports),
         )
     if options.replay is not None:
-        reports.add(_write_trace(options.trace_dir, simulate(first_run, readable=True)))
+        reports.add_replay(simulate(first_run, readable=True))
     if options.as_json:
         write_json(_document(seeds, summary, reports))
     else:
@@ -189,6 +192,16 @@ def _seeds(options: SimulateOptions) -> range:
         return parse_seeds(options.seeds)
     first = secrets.randbelow(_FIRST_SEEDS)
     return range(first, first + DEFAULT_SEEDS)
+
+
+def _note_ignored_options(options: SimulateOptions, profile: str) -> None:
+    if options.replay is not None and options.seeds is not None:
+        print_note(f"--seeds is ignored, because --replay runs only seed {options.replay}")
+    if options.only is not None:
+        excluded = _all_but(options.only)
+        selected = [kind for kind in SimulatedFault if kind not in excluded]
+        if missing := [kind for kind in selected if kind not in PROFILES[profile]]:
+            print_note(f"--only names faults that the profile {profile} lacks: {_join(missing)}")
 
 
 def _jobs(options: SimulateOptions, seeds: range) -> Iterator[Scenario | int]:
@@ -223,6 +236,13 @@ class _Reports:
             self.add(_write_trace(directory, self.shrunk), *_describe_shrunk(self.shrunk))
         for line in self.lines[known:]:
             print_note(line)
+
+    def add_replay(self, result: Result) -> None:
+        """Write a replayed simulation's trace, and label it if it follows the trace of a walk."""
+        if self.shrunk_walk is not None:
+            outcome = "passed" if result.violation is None else "failed too"
+            self.lines.append(f"the simulation of seed {result.scenario.seed} {outcome}")
+        self.add(_write_trace(self.options.trace_dir, result))
 
     def add(self, trace: Path, *description: str) -> None:
         self.traces.append(trace)
@@ -276,10 +296,12 @@ def parse_seeds(text: str) -> range:
     try:
         seeds = range(int(first), int(end) if colon else int(first) + 1)
     except ValueError:
-        seeds = range(0)
-    if not seeds:
         raise CommandError(
             f"--seeds must be FIRST:END or a single number, not {text!r}", ExitCode.USAGE
+        ) from None
+    if not seeds:
+        raise CommandError(
+            f"--seeds {text!r} is empty. END is exclusive, so it must exceed FIRST", ExitCode.USAGE
         )
     return seeds
 

@@ -1,8 +1,13 @@
 """`bitnexus simulate`: exit codes, the summary, JSON, and the trace of a failure."""
 
 import json
+import os
 import re
 import shlex
+import signal
+import subprocess
+import sys
+from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 
@@ -210,11 +215,91 @@ def test_seeds_are_a_range_or_one(text, seeds):
     assert seeds == list(parse_seeds(text))
 
 
-@pytest.mark.parametrize("text", ["", "a:b", "5:5", "1:2:3"])
-def test_wrong_seeds_are_refused(text):
-    with pytest.raises(CommandError) as caught:
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        *((text, "must be FIRST:END") for text in ("", "a:b", "1:2:3")),
+        *((text, "must exceed FIRST") for text in ("5:5", "9:3")),
+    ],
+)
+def test_wrong_seeds_are_refused(text, reason):
+    with pytest.raises(CommandError, match=reason) as caught:
         parse_seeds(text)
     assert ExitCode.USAGE == caught.value.exit_code
+
+
+@pytest.mark.parametrize(
+    ("given", "note"),
+    [
+        ("--only 'loss,database down'", "the profile swarm lacks: database down"),
+        ("--profile calm --only loss", "the profile calm lacks: loss"),
+        ("--scenario github-2018 --only loss", "the profile calm lacks: loss"),
+        ("--replay 1 --profile calm", "--seeds is ignored, because --replay runs only seed 1"),
+        ("--only loss", None),
+        ("--profile calm --only none", None),
+    ],
+)
+def test_an_option_without_effect_gets_a_note(given, note, tmp_path, monkeypatch):
+    monkeypatch.setattr(simulate, "run_campaign", lambda *_, **__: Summary())
+    command = f"simulate --seeds 0:2 --minutes 0.001 --trace-dir {tmp_path} {given}"
+    done = CliRunner().invoke(app, shlex.split(command))
+    assert ExitCode.OK == done.exit_code
+    assert re.fullmatch(f"note: .*{note}\n" if note else "", done.stderr)
+
+
+PAUSED_CAMPAIGN = """
+import signal, time
+from bitnexus.cluster.cli.main import main
+from bitnexus.cluster.cli.testing import simulate
+
+def pause_after_last_run(move, reports, done, result):
+    if done == 2:
+        print("paused", flush=True)
+        time.sleep(600)
+
+signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
+simulate._report_run = pause_after_last_run
+main()
+"""
+
+
+@pytest.mark.parametrize(
+    ("send", "number"),
+    [
+        (os.killpg, signal.SIGTERM),
+        (os.killpg, signal.SIGHUP),
+        pytest.param(os.kill, signal.SIGTERM, marks=pytest.mark.thorough),
+        pytest.param(os.kill, signal.SIGHUP, marks=pytest.mark.thorough),
+    ],
+)
+def test_a_signal_ends_the_command_and_its_workers_quietly(send, number):
+    """An idle worker holds the task queue's lock. The pipes close when every child has ended."""
+    words = shlex.split("simulate --seeds 0:2 --profile calm --minutes 0.001 --workers 2")
+    with subprocess.Popen(
+        [sys.executable, "-c", PAUSED_CAMPAIGN, *words],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        start_new_session=True,
+    ) as command:
+        try:
+            assert b"paused\n" == command.stdout.readline()
+            send(command.pid, number)
+            output, errors = command.communicate(timeout=30)
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(command.pid, signal.SIGKILL)
+    assert 128 + number == command.returncode
+    assert b"" == output
+    assert b"" == errors
+
+
+def test_a_replay_labels_the_passing_simulation_of_a_failing_walk(tmp_path):
+    with WALKS_ONLY.planted():
+        done = CliRunner().invoke(app, ["simulate", "--replay", "0", "--trace-dir", str(tmp_path)])
+    walk_trace, label, simulation_trace = done.stdout.splitlines()[-3:]
+    assert f"trace: {tmp_path}/simulation-walk-0.trace" == walk_trace
+    assert "the simulation of seed 0 passed" == label
+    assert simulation_trace.startswith(f"trace: {tmp_path}/simulation-swarm-")
 
 
 def test_a_failing_walk_has_a_replay_command_and_a_short_trace(tmp_path):

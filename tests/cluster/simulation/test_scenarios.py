@@ -25,7 +25,7 @@ from bitnexus.cluster.chaos.scenario import (
     plan,
 )
 from bitnexus.cluster.simulation.disk import DiskFullness
-from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND
+from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, PROFILES, SimulatedFault
 from bitnexus.cluster.simulation.nemesis import missed_faults
 from bitnexus.cluster.simulation.plans import from_file
 from bitnexus.cluster.simulation.strikes import ONLY_REAL, STRIKES
@@ -386,6 +386,20 @@ def test_every_kind_is_simulated_or_documented_as_skipped():
         kind for kind, words in rows.items() if words.startswith("Skipped")
     }
     assert STRIKES.keys() | ONLY_REAL == set(FaultKind)
+
+
+def test_the_manual_lists_each_random_fault_with_its_profiles():
+    section = text_of("reference/spec/scenarios.md").split("### Random faults")[1].split("\n#")[0]
+    listed = [
+        (kind, set(re.findall(r"`(.+?)`", profiles)))
+        for kinds, profiles in re.findall(r"(?m)^\| (`.+) \| (.+) \|$", section)
+        for kind in re.findall(r"`(.+?)`", kinds)
+    ]
+    expected = {
+        str(kind): {name for name, rates in PROFILES.items() if kind in rates}
+        for kind in SimulatedFault
+    }
+    assert sorted(expected.items()) == sorted(listed)
 
 
 def test_builtin_scenarios_are_described_bounded_and_cover_every_kind():
