@@ -73,8 +73,9 @@ def test_large_batch_of_a_follower_is_resent_with_backoff():
     ("pending", "is_disk_full", "is_resent"),
     [(4, False, True), (3, False, False), (4, True, False)],
 )
-def test_former_leader_resends_a_refused_backlog_soon(pending, is_disk_full, is_resent):
-    network, member = elect(QueueLimits(transactions=3), "leader")
+@pytest.mark.parametrize("limits", SMALL_QUEUES)
+def test_former_leader_resends_a_refused_backlog_soon(limits, pending, is_disk_full, is_resent):
+    network, member = elect(limits, "leader")
     network.held = lambda message: isinstance(message, Forward)
     network.isolate(member.raft.member)
     network.submit(member, *records(1, 3))
