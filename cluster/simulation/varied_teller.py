@@ -26,6 +26,7 @@ LIMITS: Final = (1, 2**31, 2**32, 2**53, 2**63, 2**64, 10**19, 2**96, UNITS_LIMI
 LIMIT_SHARES: Final = (0.05, 0.2, 0.5)
 """The choices for the share of a seed's amounts that are near one of `LIMITS`."""
 LARGE_DEPOSITS: Final = 0.1
+HOLDS_WITH_FOLLOW_UPS: Final = 0.06
 DATE_TRIES: Final = (1, 1, 8)
 """The choices for how often a request may draw a booking date."""
 EMPHASIS: Final = (1, 1, 1, 8)
@@ -59,6 +60,8 @@ class VariedTeller(PaymentTeller):
         is_ready = self.has_payment_rules and set(CUSTOMERS) <= self.accounts.keys()
         if is_ready and self._random.random() < LARGE_DEPOSITS:
             return self._large_deposit()
+        if is_ready and self._random.random() < HOLDS_WITH_FOLLOW_UPS:
+            return self._hold_with_follow_ups()
         return super()._draw()
 
     def _large_deposit(self) -> list[BankRequest]:
@@ -73,6 +76,24 @@ class VariedTeller(PaymentTeller):
         ]
         deposit = self._transfer(postings_between("bank", payer, amount))
         return [deposit, self._pay([(payer, payee)], self._random.choice(payments))]
+
+    def _hold_with_follow_ups(self) -> list[BankRequest]:
+        """Return a hold, an increase, a partial capture and reversals of that capture.
+
+        A short run rarely has time for this sequence if each request waits for a verdict.
+        """
+        random = self._random
+        legs = [("bank", random.choice(CUSTOMERS))]
+        hold = self._transfer(postings_between(*legs[0], "5"), hold_s=random.choice((2, 600)))
+        increase = self._request("increase", str(hold.id), {"amount": self._amount()})
+        capture = self._request("capture", str(hold.id), {"amount": "2.5", "final": False})
+        self._remember(hold.id, legs, is_hold=True)
+        self._remember(capture.id, legs, is_hold=False)
+        parts: list[dict[str, Any]] = [{}, {"amount": "1"}, {"amount": "2.5"}, {"amount": "5"}]
+        reversals = [
+            self._request("reverse", str(capture.id), part) for part in random.sample(parts, 2)
+        ]
+        return [hold, increase, capture, *reversals]
 
     def _single(self) -> list[BankRequest]:
         return self._random.choices(self._draws, self._weights)[0]()

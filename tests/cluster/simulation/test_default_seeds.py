@@ -114,12 +114,12 @@ PLANTS = {
     "a retry has no outcome": (2, RecordedRetries, "settle", DOES_NOTHING),
     "that its leader lacks": (32, Raft, "_send", acknowledges_own_tail),
     "is still pending": (9, Deduplicator, "__init__", keeps_ids),
-    "is due, but still open": (10, MemberBooks, "reset_expiries", DOES_NOTHING),
+    "is due, but still open": (38, MemberBooks, "reset_expiries", DOES_NOTHING),
     "lacks the last follow-up": (10, TransferCache, "add", evicts_follow_ups_first),
     "still leads after": (17, Raft, "_transfer_leadership_at_once", stays_after_removal),
     "a stale read at .*: index": (3, ForwardedReads, "__init__", repeats_read_tokens),
     "wrong period lock": (57, Tail, "move_to", keeps_lock),
-    "but the model gives": (29, sources, "_steps", stops_at_64_bits),
+    "but the model gives": (37, sources, "_steps", stops_at_64_bits),
     "has no response": (4, Submissions, "_accept_in_bulk", overlooks_shared_ids),
     "as committed, which contradicts the chain": (
         17,
@@ -186,6 +186,15 @@ def test_default_seeds_pass_and_reach_every_key_state():
         missing -= result.coverage.keys()
         if not missing:
             break
+    assert set() == missing
+
+
+def test_short_runs_reach_the_follow_ups_of_a_hold():
+    verdicts = ("increase", "capture", "reverse", "exceeds_transfer", "already_reversed")
+    missing = {f"decided: {verdict}" for verdict in verdicts}
+    scenarios = [run for run in map(from_seed, range(1000, 1020)) if run.workload == "payments"]
+    for scenario in scenarios:
+        missing -= simulate(scenario).coverage.keys()
     assert set() == missing
 
 
