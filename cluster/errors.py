@@ -131,6 +131,8 @@ _KINDS: Final = {
     ExitCode.REPOSITORY_UNAVAILABLE: "RepositoryUnavailableError",
 }
 """Exit codes of expected errors, keyed by class name to avoid imports. Other errors are bugs."""
+_WRAPPER: Final = "UnrepairedError"
+"""The name of the class whose exit code is that of its cause."""
 _OURS: Final = ("bitnexus.", "builtins")
 """The module prefixes of the classes in `_KINDS`, needed because typer also has a UsageError."""
 _CODES: Final = {name: code for code, names in _KINDS.items() for name in names.split()}
@@ -176,7 +178,7 @@ def exit_code_of(error: BaseException) -> ExitCode:
 
 def _known_code(error: BaseException) -> ExitCode | None:
     """Return the exit code of the exception's closest known class, or None."""
-    if type(error).__name__ == "UnrepairedError" and error.__cause__ is not None:
+    if type(error).__name__ == _WRAPPER and error.__cause__ is not None:
         return exit_code_of(error.__cause__)
     ours = (kind for kind in type(error).__mro__ if kind.__module__.startswith(_OURS))
     return next((_CODES[kind.__name__] for kind in ours if kind.__name__ in _CODES), None)

@@ -4,7 +4,7 @@ import builtins
 import re
 from collections import Counter
 
-from bitnexus.node.process import errors
+from bitnexus.cluster import errors
 from tests.house_rules import ROOT
 
 
@@ -17,5 +17,5 @@ def test_every_mapped_name_is_exactly_one_exception_class():
         for name in re.findall(r"^class (\w+)\(", path.read_text(), re.MULTILINE)
     )
     definitions.update(dir(builtins))
-    names = [*errors._CODES, *errors._MESSAGES]
+    names = [*errors._CODES, *errors._MESSAGES, errors._WRAPPER]
     assert {} == {name: definitions[name] for name in names if definitions[name] != 1}
