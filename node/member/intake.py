@@ -208,7 +208,7 @@ class Intake(Route):
         expiries = self._books.expiries
         if not self.mempool and (expiry_us := expiries.due_us()) > now_us:
             return expiry_us
-        if not may_seal:
+        if not may_seal or self._raft.lacks_disk_space:
             return NEVER_US
         is_full = self.mempool.fills_block
         uncommitted = log.last_index - log.commit_index

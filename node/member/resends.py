@@ -148,9 +148,9 @@ class Resends:
         """Resend the backlog and the single transactions that are due."""
         if now_us >= self._backlog_us:
             self.restart(now_us)
-        count = bisect_right(self._singles, now_us, key=_DUE_US)
-        if not count or now_us < self._hold_us:
+        if not self._singles or now_us < self._singles[0].backoff.due_us or now_us < self._hold_us:
             return
+        count = bisect_right(self._singles, now_us, key=_DUE_US)
         due = self._singles[:count]
         del self._singles[:count]
         for backoff, ids in due:
