@@ -147,7 +147,7 @@ def _type(hint: Any, notes: list[str]) -> str:  # noqa: ANN401 - any annotation
 
 @cache
 def _classes(module: str) -> dict[str, ast.ClassDef]:
-    return {one.name: one for one in _tree(module).body if isinstance(one, ast.ClassDef)}
+    return {node.name: node for node in _tree(module).body if isinstance(node, ast.ClassDef)}
 
 
 @cache

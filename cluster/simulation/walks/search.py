@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.simulation.walks.walk import Walk
 
 WALKS: Final[tuple[type[Walk], ...]] = (UntimedWalk, TimedWalk, UntimedWalk, TimedWalk, UntimedWalk)
-"""The walks of each seed. Together, they take about as long as the seed's simulation."""
+"""The walks of each seed. Together, they take up to twice as long as its simulation."""
 MAX_RUNS: Final = 200
 """The maximum number of runs spent on minimizing one failure."""
 

@@ -25,7 +25,7 @@ MARK, AMOUNT = "private-mark", "73519.46"
 """No request contains these values, so an error message cannot echo them."""
 TOKENS = {
     "admin": (frozenset(Right), []),
-    "foreign": (frozenset(Right) - {Right.ADMINISTER}, ["ada:*"]),
+    "foreign": (frozenset(Right) - {Right.ADMINISTER, Right.LOCK}, ["ada:*"]),
 }
 WITHOUT_CUSTOMERS = PUBLIC | {
     *("readHead", "proveConsistency", "readAccess", "readCluster", "listMembers", "readMetrics"),
