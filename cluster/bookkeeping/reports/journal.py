@@ -31,7 +31,7 @@ _IN_SPREADSHEET: Final = re.compile(r"^[=+\-@\uff1d\uff0b\uff0d\uff20]|;")
 _LIKE_SEMICOLON: Final = r"\u037e\u061b\ufe14\ufe54\uff1b"
 _LIKE_COMMA: Final = r"\u060c\u201a\ufe50\uff0c"
 _IMITATION: Final = re.compile(
-    rf"[\u202a-\u202e\u2066-\u2069]|(?<= )[{_LIKE_SEMICOLON}]"
+    r"[\u202a-\u202e\u2066-\u2069]"
     rf"|[{_LIKE_SEMICOLON}{_LIKE_COMMA}](?=.*(?:signer|hold-key|author):)"
 )
 """Matches what can reorder a heading or imitate its tags, but not the punctuation of prose."""

@@ -62,10 +62,10 @@ def test_text_cannot_imitate_tags_and_prose_is_unchanged(served, command, cases,
         "\u03c4\u03b9\u037e \u03bd\u03b1\u03b9",
         "\u7532\uff1b\u4e59\uff0c10:30",
         "\u05d0\u200f1",
+        "\u7532 \uff1b\u4e59",
     )
     imitations = (
         "x\u037e signer: k",
-        "x \uff1b kind: k",
         "x\uff0c author: k",
         "x\u202ek",
         "\u2067k",
