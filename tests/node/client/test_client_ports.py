@@ -7,6 +7,7 @@ import asyncio
 import select
 import socket
 from contextlib import AsyncExitStack, ExitStack, contextmanager
+from itertools import cycle
 
 import pytest
 import pytest_asyncio
@@ -26,13 +27,14 @@ from bitnexus.node.client.ledger import (
     UnavailableError,
     UnknownOutcomeError,
 )
+from bitnexus.node.client.retrying import Attempts
 from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink, _Connection
 from bitnexus.node.protocol.input.uuid7 import uuid7
 from bitnexus.node.protocol.outcomes import NodeFailedError, Refusal, RefusalReason
 from bitnexus.node.protocol.port_messages import NotFoundResult
 from tests.node.port_stage import DEADLINE_S, IDENTITY, KEY, look_up, port_stage
 from tests.node.scripted_node import ID, record
-from tests.support.waiting import spin_until
+from tests.support.waiting import TIMEOUT_S, spin_until
 
 pytestmark = pytest.mark.asyncio
 NAMED = ("127.0.0.2", "127.0.0.3", "127.0.0.1")
@@ -129,9 +131,14 @@ async def test_a_batch_has_its_receipts_in_order(stage):
     assert [f"user-{n}" for n in range(50)] == users
 
 
-async def test_refusals_are_the_exceptions_of_http(stage):
-    """A conflict is raised immediately, and transient refusals are retried until the deadline."""
-    async with LedgerClient([stage.port.url], timeout_s=0.3) as ledger:
+async def test_refusals_are_the_exceptions_of_http(stage, monkeypatch):
+    """A conflict is raised immediately, and transient refusals are retried until the deadline.
+
+    The deadline ends in a pause, because an attempt that it interrupts has an unknown outcome.
+    """
+    pauses_s = cycle([0, 0, TIMEOUT_S])
+    monkeypatch.setattr(Attempts, "_next_pause", lambda *_: next(pauses_s))
+    async with LedgerClient([stage.port.url], timeout_s=TIMEOUT_S) as ledger:
         await record(ledger, transaction_id=ID)
         with pytest.raises(ConflictError) as conflict:
             await record(ledger, transaction_id=ID, payload=2)
@@ -143,8 +150,10 @@ async def test_refusals_are_the_exceptions_of_http(stage):
             (RefusalReason.UNKNOWN, UnknownOutcomeError),
         ):
             stage.node.refusals[b"mallory"] = Refusal(b"", reason, "because", 0)
+            stage.node.submits.clear()
             with pytest.raises(expected, match="because"):
                 await record(ledger, user_id="mallory")
+            assert 3 == len(stage.node.submits)
         with pytest.raises(InvalidTransactionError):
             await record(ledger, payload=float("nan"))
         with pytest.raises(RejectedError, match=r"\$.kind"):
