@@ -258,15 +258,15 @@ def ended_by(end: Callable[[int, FrameType | None], None]) -> Iterator[None]:
     An ignored signal stays ignored, as `nohup` requires.
     """
     defaults = (signal.SIG_DFL, default_action())
-    taken = [one for one in ENDING if signal.getsignal(one) in defaults]
-    for one in taken:
-        signal.signal(one, end)
+    taken = [number for number in ENDING if signal.getsignal(number) in defaults]
+    for number in taken:
+        signal.signal(number, end)
     try:
         yield
     finally:
-        for one in taken:
-            if signal.getsignal(one) is end:
-                signal.signal(one, default_action())
+        for number in taken:
+            if signal.getsignal(number) is end:
+                signal.signal(number, default_action())
 
 
 @contextmanager

@@ -80,6 +80,7 @@ def poisson(rate_per_s: float, seconds: float, random: Random) -> Iterator[float
 
 @contextmanager
 def no_collection() -> Iterator[None]:
+    """Suspend the cycle collector, which would traverse the live objects many times."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:

@@ -9,14 +9,14 @@ invariant or an exception in the production code ends the run as a violation.
 
 from __future__ import annotations
 
-import gc
-from contextlib import contextmanager, nullcontext
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final
 
 from nacl.signing import SigningKey
 
+from bitnexus.cluster.bench.timings import no_collection
 from bitnexus.cluster.chaos.clients.teller import ACCOUNTS
 from bitnexus.cluster.chaos.kinds import MEMBER_FAULTS
 from bitnexus.cluster.checker.check import Write, WriteOutcome, check_history
@@ -52,7 +52,7 @@ from bitnexus.storage.errors import StorageError
 from bitnexus.storage.index.subjects import ACCOUNT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from bitnexus.cluster.simulation.faults import Scenario
     from bitnexus.cluster.simulation.members_watch import Watched
@@ -125,24 +125,12 @@ def simulate(scenario: Scenario, *, readable: bool = False) -> Result:
     violation = None
     is_short = scenario.seconds <= SHORT_RUN_S
     try:
-        with remember_signatures(), _no_garbage_collection() if is_short else nullcontext():
+        with remember_signatures(), no_collection() if is_short else nullcontext():
             world.run()
     except FAILURES as error:
         violation = f"{type(error).__name__}: {error}"
         world.trace.line(world.queue.now_us, f"VIOLATION {violation}")
     return world.result(violation)
-
-
-@contextmanager
-def _no_garbage_collection() -> Iterator[None]:
-    """Suspend the cycle collector, which would traverse a run's live objects many times."""
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if was_enabled:
-            gc.enable()
 
 
 class World:

@@ -357,7 +357,7 @@ class StatementVerifier:
         unit = newest.currency, newest.decimals
         overridden = self._order.overridden_lock
         warnings = lock_warning(overridden, page.booking.to_date, is_attested=False)
-        warnings |= balance_warning([one.balance for one in dated], recorded, *unit)
+        warnings |= balance_warning([state.balance for state in dated], recorded, *unit)
         warnings |= held_warning(max(one.held for one in dated), self._order.highest_held, *unit)
         warnings |= period_warning(page.booking.to_date or page.booking.from_date, self._last_us)
         opening, *states, closing = map(ProvedBalance.of, dated)

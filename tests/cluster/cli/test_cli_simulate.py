@@ -134,7 +134,8 @@ def shrunk_replay_command(defect, campaign):
         shrunk = json.loads(first.stdout)["shrunk"]
         command = [*shlex.split(shrunk["replay"])[1:], *options[-2:], "--json"]
         again = CliRunner().invoke(app, command)
-    assert (ExitCode.FAILED, ExitCode.FAILED) == (first.exit_code, again.exit_code)
+    assert ExitCode.FAILED == first.exit_code
+    assert ExitCode.FAILED == again.exit_code
     assert "--without" not in command
     assert shrunk["replay"] in first.stderr
     assert [shrunk] == json.loads(again.stdout)["violations"]
@@ -248,14 +249,14 @@ def test_an_option_without_effect_gets_a_note(given, note, tmp_path, monkeypatch
 
 
 PAUSED_CAMPAIGN = """
-import signal, time
+import signal
 from bitnexus.cluster.cli.main import main
 from bitnexus.cluster.cli.testing import simulate
 
 def pause_after_last_run(move, reports, done, result):
     if done == 2:
         print("paused", flush=True)
-        time.sleep(600)
+        signal.pause()
 
 signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
 simulate._report_run = pause_after_last_run
@@ -311,7 +312,8 @@ def test_a_failing_walk_has_a_replay_command_and_a_short_trace(tmp_path):
         text = trace.read_text()
         trace.unlink()
         again = CliRunner().invoke(app, [*shlex.split(found["replay"])[1:], *rest])
-    assert (ExitCode.FAILED, ExitCode.FAILED) == (first.exit_code, again.exit_code)
+    assert ExitCode.FAILED == first.exit_code
+    assert ExitCode.FAILED == again.exit_code
     assert [found] == json.loads(again.stdout)["violations"]
     assert [str(trace)] == json.loads(first.stdout)["traces"]
     assert text == trace.read_text()

@@ -174,7 +174,8 @@ async def test_a_signal_does_not_take_the_exit_code_from_asyncio(tmp_path, monke
         polled = []
         monkeypatch.setattr(subprocess.Popen, "poll", lambda child: polled.append(child.pid))
         await fixture.process.stop(deadline_s=DEADLINE_S)
-        assert ([], 7) == (polled, fixture.process.exit_code)
+        assert [] == polled
+        assert 7 == fixture.process.exit_code
 
 
 @pytest.mark.asyncio
