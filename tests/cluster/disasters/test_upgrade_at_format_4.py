@@ -16,7 +16,14 @@ from tests.support.releases import unpack_old_release
 
 @pytest.mark.postgres
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("previous", [pytest.param("0.9.0", marks=pytest.mark.thorough), "0.10.0"])
+@pytest.mark.parametrize(
+    "previous",
+    [
+        pytest.param("0.9.0", marks=pytest.mark.thorough),
+        pytest.param("0.10.0", marks=pytest.mark.thorough),
+        "0.11.0",
+    ],
+)
 def test_payments_authors_and_tokens_survive_both_directions(
     tmp_path, tmp_path_factory, postgres, previous
 ):
