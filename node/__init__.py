@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-VERSION: Final = "0.11.0"
+VERSION: Final = "0.12.0"
 """The package version, which must match both pyproject.toml files. A checkout has no metadata."""
 
 if "." not in __name__:  # imported in a checkout under its name from version 0.1

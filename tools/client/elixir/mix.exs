@@ -4,7 +4,7 @@ defmodule BitNexus.MixProject do
   def project do
     [
       app: :bitnexus,
-      version: "0.11.0",
+      version: "0.12.0",
       description: "The earlier name of the Elixir client of BitNexus Ledger",
       elixir: "~> 1.17",
       # The client is a subdirectory, because a sparse Git dependency contains only this directory.
