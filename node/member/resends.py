@@ -148,7 +148,10 @@ class Resends:
         """Resend the backlog and the single transactions that are due."""
         if now_us >= self._backlog_us:
             self.restart(now_us)
-        if not self._singles or now_us < self._singles[0].backoff.due_us or now_us < self._hold_us:
+        if not self._singles or now_us < self._singles[0].backoff.due_us:
+            return
+        if now_us < self._hold_us:
+            self._forget_settled(now_us)
             return
         count = bisect_right(self._singles, now_us, key=_DUE_US)
         due = self._singles[:count]
@@ -172,6 +175,13 @@ class Resends:
                 del self.batches[batch]
             elif not backoff.due_us or max(backoff.due_us, hold_us) <= now_us:
                 self._send_batch(batch, backoff, now_us)
+
+    def _forget_settled(self, now_us: int) -> None:
+        """Drop the oldest due units that are settled, because a hold can last indefinitely."""
+        while self._singles and self._singles[0].backoff.due_us <= now_us:
+            if self._pending.has_any(reversed(self._singles[0].ids)):  # the last id settles last
+                return
+            del self._singles[0]
 
     def _send_batch(self, batch: Submission, backoff: Backoff, now_us: int) -> None:
         was_sent = backoff.delay_us > 0

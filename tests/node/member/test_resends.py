@@ -1,9 +1,12 @@
 """Each transition of the state machine that resends pending transactions."""
 
+from itertools import count
+
 import pytest
 
 from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.member.build_outcome import queue_full
+from bitnexus.node.member.forwarding import Forwarding
 from bitnexus.node.member.pending_submissions import PendingSubmissions, Submission
 from bitnexus.node.member.resends import (
     BACKLOG_RESEND_US,
@@ -201,3 +204,25 @@ def test_further_backlog_does_not_postpone_the_resend(member):
     member.resends.note_backlog(START_US)
     member.resends.note_backlog(START_US + 1)
     assert START_US + BACKLOG_RESEND_US == member.resends.due_us
+
+
+@pytest.mark.parametrize("has_leader", [False, True])
+def test_settled_writes_are_forgotten_while_nothing_is_resent(has_leader):
+    """A follower without a leader resends nothing, and neither does a follower that advances."""
+    pending = PendingSubmissions()
+    route = Route()
+    if has_leader:
+        route = Forwarding(b"leader", pending, numbers=count(), send=[].append)
+    resends = Resends(route, pending)
+    submissions = []
+    for number in range(1, 101):
+        now_us = START_US + number * RESEND_US // 10
+        raw = transaction(number)
+        submissions.append(Submission([raw], wait=Wait.COMMITTED))
+        pending.add_whole(submissions[-1:], len(raw), is_queued=False)
+        resends.add(submissions[-1].ids, now_us)
+        if len(submissions) > 20:
+            pending.expire(submissions[-21])
+        resends.note_progress(now_us)
+        resends.tick(now_us)
+    assert list(pending) == [singles.ids[0] for singles in resends._singles]
