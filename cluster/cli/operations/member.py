@@ -308,6 +308,8 @@ def _with_warning(make: MemberChange, name: str) -> MemberChange:
 
 
 def _warn_of_silent_voters(view: Cluster | MemberList, name: str) -> None:
+    if view.leader is None:  # the responding node may be cut off from running voters
+        return
     for member in view.members:
         if member.state == "silent" and member.role != _LEARNER and member.name != name:
             warn(
