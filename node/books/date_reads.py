@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import time
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
@@ -33,6 +33,7 @@ from bitnexus.storage.index.subjects import ACCOUNT, LOCKS
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from contextlib import AbstractAsyncContextManager
 
     from bitnexus.consensus.accounts.results import AccountState
     from bitnexus.node.books.decision_reads import DecisionReader
@@ -126,26 +127,38 @@ class DateReader:
             for (day, block, position), balance, held in page
         ]
 
-    async def overridden_lock(self, name: str, first: str, last: str, index: int) -> Place | None:
+    async def overridden_lock(
+        self,
+        name: str,
+        first: str,
+        last: str,
+        index: int,
+        scan_slot: AbstractAsyncContextManager[None] | None,
+    ) -> Place | None:
         """Return the place of the `first_lock` of a proof (docs/reference/spec/formats.md).
 
-        `first` and `last` are the inclusive booking dates, or else "" and `LAST_DAY`.
+        `first` and `last` are the inclusive booking dates, or else "" and `LAST_DAY`. `scan_slot`
+        is entered only if the account must be scanned.
         """
         if (state := await self._decisions.state(name, index)) is None:
             return None
         days = day_number(first), day_number(last)
         request = ReadOverriddenLock(index, (name, state.version), *days)
-        while (places := await self.indexed(request, PLACES)) is None:
-            if not await self._scan_locks(index):
-                continue
-            if not (candidates := self._closings.candidates(*days, index)):
-                return None
-            if order := await self._scan(name, index):
-                for day, block, position in candidates:
-                    place = Place(block, position)
-                    if await order.is_changed_after(place, min(day_text(day), last), index):
-                        return place
-                return None
+        async with AsyncExitStack() as slots:
+            while (places := await self.indexed(request, PLACES)) is None:
+                if not await self._scan_locks(index):
+                    continue
+                if not (candidates := self._closings.candidates(*days, index)):
+                    return None
+                if scan_slot is not None:
+                    await slots.enter_async_context(scan_slot)
+                    scan_slot = None
+                if order := await self._scan(name, index):
+                    for day, block, position in candidates:
+                        place = Place(block, position)
+                        if await order.is_changed_after(place, min(day_text(day), last), index):
+                            return place
+                    return None
         return places[0] if places else None
 
     async def _totals(

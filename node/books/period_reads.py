@@ -17,13 +17,19 @@ from bitnexus.storage.dates.index import LAST_DAY
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
+    from contextlib import AbstractAsyncContextManager
+
     from bitnexus.node.books.account_reads import AccountReader
     from bitnexus.node.proofs.make import StatementQuery
     from bitnexus.node.protocol.account_types import Account, Entry
 
 
 async def dated_period(
-    books: AccountReader, query: StatementQuery, first: str | None, last: str | None
+    books: AccountReader,
+    query: StatementQuery,
+    first: str | None,
+    last: str | None,
+    scan_slot: AbstractAsyncContextManager[None] | None = None,
 ) -> DatedPeriod:
     """Return a period with the lock in force, and any lock after which the period changed."""
     index = query.size - 1
@@ -33,7 +39,7 @@ async def dated_period(
     lock = next((Place(one.index, one.position) for one in locks if one.through), None)
     end = last or LAST_DAY
     start = end if query.balance_only else first or ""
-    first_lock = await books.dates.overridden_lock(query.account, start, end, index)
+    first_lock = await books.dates.overridden_lock(query.account, start, end, index, scan_slot)
     return DatedPeriod(first, last, lock, first_lock)
 
 

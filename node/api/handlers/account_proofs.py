@@ -165,10 +165,13 @@ async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
     size = await read_size(api, request, "size", began_s=began_s)
     head = await choose_head(api, request, size, least_size=size, began_s=began_s)
     wanted = StatementQuery(name, head.size, request.client.users, from_us, to_us, balance_only)
-    async with slot(api.scans if is_short else api.pages, request, query.integer("timeout_ms")):
-        if days is not None:
-            dates = await dated_period(api.node.books, wanted, *days)
-            wanted = wanted._replace(from_us=None, to_us=None, dates=dates)
+    timeout_ms = query.integer("timeout_ms")
+    if days is not None:
+        # This can wait for the date index or scan the account, so it must not hold a page's slot.
+        scan_slot = slot(api.scans, request, timeout_ms)
+        dates = await dated_period(api.node.books, wanted, *days, scan_slot)
+        wanted = wanted._replace(from_us=None, to_us=None, dates=dates)
+    async with slot(api.scans if is_short else api.pages, request, timeout_ms):
         page = await (_short_page if is_short else _consecutive_page)(api.node, request, wanted)
     if page is None:
         raise no_account_error(name, head.size - 1)

@@ -1,5 +1,6 @@
 """Members of a real cluster attest from their date indexes that a period changed after a lock."""
 
+from contextlib import AsyncExitStack
 from random import Random
 
 import pytest
@@ -77,3 +78,33 @@ async def test_other_members_do_not_sign_a_note_without_the_warning(books, monke
     monkeypatch.setattr(account_proofs, "dated_period", silent)
     problem = problem_of(await books.get(path, quorum="majority", **APRIL), 503, "no-majority")
     assert "the proof omits that warning" in problem["detail"]
+
+
+async def test_search_for_the_first_lock_leaves_the_slots_of_pages_free(books, monkeypatch):
+    path = await adjusted_april(books)
+    statuses = set()
+
+    async def not_indexed(*_):
+        statuses.add((await books.get("period-locks", timeout_ms=500)).status_code)
+
+    monkeypatch.setattr(date_reads.DateReader, "indexed", not_indexed)
+    async with AsyncExitStack() as busy:
+        for source in range(3):  # one slot remains
+            await busy.enter_async_context(books.api.pages.take(source))
+        page = await books.read(path, **APRIL | {"short": "false"})
+    assert "first_lock" in page["booking"]
+    assert {200} == statuses
+
+
+async def test_only_a_reopened_period_needs_a_slot_for_a_scan(books, monkeypatch):
+    async def not_indexed(*_):
+        return None
+
+    path = await adjusted_april(books)
+    monkeypatch.setattr(date_reads.DateReader, "indexed", not_indexed)
+    async with AsyncExitStack() as busy:
+        for source in range(2):
+            await busy.enter_async_context(books.api.scans.take(source))
+        await books.read(path, by="date", **{"from": "2999-01-01"})
+        refused = await books.get(path, timeout_ms=200, **APRIL | {"short": "false"})
+    problem_of(refused, 503, "unavailable")
