@@ -234,6 +234,27 @@ defmodule BitNexusLedger.TransportTest do
     assert Enum.uniq(results) == [ok: {:ok, %{"next" => nil}}]
   end
 
+  test "a call that is made while the VM stops is unavailable" do
+    script = """
+    defmodule Flusher do
+      def start(_type, url), do: {:ok, spawn_link(Process, :sleep, [:infinity]), url}
+
+      def stop(url) do
+        {:error, error} = BitNexusLedger.read(["users"], [], urls: [url])
+        IO.write(:stderr, error.message)
+      end
+    end
+
+    :application.load({:application, :flusher, mod: {Flusher, "#{serve([])}"}})
+    Application.start(:flusher)
+    System.stop()
+    """
+
+    arguments = ["--no-halt", "-pa", Application.app_dir(:bitnexus_ledger, "ebin"), "-e", script]
+    {output, 0} = System.cmd("elixir", arguments, stderr_to_stdout: true)
+    assert output =~ "is not running"
+  end
+
   test "a self-signed certificate must be in the CA file, be valid now and have the host's name" do
     own = certificate()
     expired = certificate(validity: {{2020, 1, 1}, {2020, 1, 2}})

@@ -6,8 +6,11 @@ defmodule BitNexusLedger.Application do
 
   @doc "Starts the application unless it is running. After a failure, calls return `:unavailable`."
   @spec ensure_started() :: term()
-  def ensure_started,
-    do: Process.whereis(BitNexusLedger.Pools) || Application.ensure_all_started(:bitnexus_ledger)
+  def ensure_started do
+    # While the VM stops, a request to start an application would block or end the caller.
+    Process.whereis(BitNexusLedger.Pools) || match?({:stopping, _}, :init.get_status()) ||
+      Application.ensure_all_started(:bitnexus_ledger)
+  end
 
   @impl true
   def start(_type, _arguments) do
