@@ -111,6 +111,25 @@ defmodule BitNexusLedger.QueueTest do
     assert %{key: 1} = next_request()
   end
 
+  test "the retry of an unknown write stays in the queue in the last tenth of its time" do
+    [failing, healthy] = for _ <- 1..2, do: serve_concurrently(&hold/1)
+    options = [max_connections: 1, attempt_timeout_ms: 30_000]
+    start_write(1, [urls: [healthy]] ++ options)
+    next_request()
+    started_at = System.monotonic_time(:millisecond)
+    retry = start_write(2, [urls: [failing, healthy], timeout_ms: 600_000] ++ options)
+    send(next_request().server, problem(503, "unknown"))
+    await_queue([retry])
+
+    [call] =
+      for pool <- pools(),
+          call <- :gb_trees.values(:sys.get_state(pool).waiting),
+          elem(call.from, 0) == retry.pid,
+          do: call
+
+    assert call.deadline >= started_at + 600_000
+  end
+
   defp start_write(key, options) do
     record = [user_id: 1, kind: :sale, payload: %{}, key: key]
     Task.async(fn -> BitNexusLedger.record_transaction(record, options) end)

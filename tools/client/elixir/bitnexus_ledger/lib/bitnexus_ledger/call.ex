@@ -6,7 +6,7 @@ defmodule BitNexusLedger.Call do
   # outcome. Every other ending is `:unknown`, because a rejection describes only its own attempt.
   #
   # A call that had to wait in a queue is not sent in the last tenth of its time, because a write
-  # would probably end as `:unknown`.
+  # would probably end as `:unknown`. A write that may already be recorded has nothing to lose.
 
   alias BitNexusLedger.{Config, Error, HTTP, Notice, Request}
 
@@ -215,6 +215,7 @@ defmodule BitNexusLedger.Call do
   defp preferred_index(urls), do: :persistent_term.get({__MODULE__, urls}, 0)
 
   defp deadline(call), do: call.started_at + call.config.timeout_ms
+  defp send_by(%{uncertain?: true} = call), do: deadline(call)
   defp send_by(call), do: deadline(call) - div(call.config.timeout_ms, 10)
 
   # The timeout doubles once all nodes have timed out, so that a slow request can complete.
