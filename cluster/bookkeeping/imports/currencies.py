@@ -17,6 +17,7 @@ from bitnexus.cluster.bookkeeping.imports.arithmetic import number
 from bitnexus.cluster.bookkeeping.imports.errors import RowFinding
 from bitnexus.cluster.bookkeeping.imports.header import split_unit, usual_role
 from bitnexus.cluster.bookkeeping.imports.names import CREDIT_WORDS, DEBIT_WORDS, USUAL_NAMES, fold
+from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell
 from bitnexus.consensus.currencies import DECIMALS
 
 if TYPE_CHECKING:
@@ -188,6 +189,8 @@ class CurrencyColumns:
         is_code = written.symbol not in {"", *SHARED_SYMBOLS}
         if written.symbol:
             yield StatedCurrency(written.symbol, self._source(amount_at), is_code, is_fee=is_fee)
+        if is_fee and isinstance(fee := cells[amount_at], CurrencyCell):  # A format may be stale.
+            yield StatedCurrency(fee.symbol, self._source(amount_at), is_certain=False, is_fee=True)
         unit = self._units[role]
         if unit and not is_code:  # A cell is more specific than the name of its column.
             yield unit._replace(is_fee=True) if is_fee else unit

@@ -16,6 +16,7 @@ from bitnexus.cluster.bookkeeping.imports.currencies import StatedCurrency, titl
 from bitnexus.cluster.bookkeeping.imports.dates import split_date
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, RowFinding, TableError
 from bitnexus.cluster.bookkeeping.imports.header import is_money, split_unit
+from bitnexus.cluster.bookkeeping.imports.rows import NumberCell
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -57,8 +58,7 @@ class RowChecks:
     def add_balance(self, row: int, cells: list[str], currency: str | None) -> None:
         """Add a skipped row that may state a balance in `currency`."""
         amounts = [cell for _, cell in self._money.amount_cells(cells)]
-        texts = (cell.rpartition(":")[2] for cell in cells if cell not in amounts)
-        others = [text for text in texts if is_money(text) and not split_date(text)]
+        others = filter(None, (_stated_number(cell) for cell in cells if cell not in amounts))
         values = [number(text, self._money.mark) for text in (*amounts, *others)]
         if len(amounts) == 1:
             with suppress(CellError, TableError):  # Apply the table's convention for signs.
@@ -111,6 +111,14 @@ class RowChecks:
         """Return the contradictions in the rows that are booked in their account's currency."""
         rows = {key: row for key, row in self._stated.items() if not key[1]}
         return _contradictions(rows, currency_of)
+
+
+def _stated_number(cell: str) -> str | None:
+    """Return the money in a cell such as `Balance: 5.00`. A workbook stores 5.00 as 5."""
+    if isinstance(cell, NumberCell):
+        return cell
+    text = cell.rpartition(":")[2]
+    return text if is_money(text) and not split_date(text) else None
 
 
 def _contradictions(

@@ -15,6 +15,7 @@ from bitnexus.cluster.bookkeeping.imports.names import (
     TARGET_NAMES,
     fold,
 )
+from bitnexus.cluster.bookkeeping.imports.options import CONSTANT
 from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell, HiddenRow
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ class RowFilter:
                 raise TableError(f"--where {condition}: expected COLUMN=VALUE")
             is_role = name == "currency" and name not in map(typed_name, columns.names)
             at = columns.roles.get(name) if is_role else columns.find("where", name)
-            if name == "currency" and columns.currencies.is_per_amount:
+            if name == "currency" and self._selects_by_amount(at):
                 self._currency_keys.add(at)
             self._wanted.setdefault(at, set()).add(_comparable(value))
 
@@ -91,6 +92,17 @@ class RowFilter:
                 skip_rows=",".join(filter(None, [options.skip_rows, HIDDEN])),
             )
         return None
+
+    def _selects_by_amount(self, at: int | None) -> bool:
+        """Return whether `--where currency=CODE` compares the currency of each row's amount.
+
+        A separate currency column takes precedence, because the amount's column may have the
+        currency before a conversion. Only `--currency =CODE` overrides that column.
+        """
+        currencies = self._columns.currencies
+        is_overridden = (self._options.currency or "").startswith(CONSTANT)
+        is_separate = at is not None and at not in currencies.amount_roles
+        return currencies.is_per_amount and (is_overridden or not is_separate)
 
     def _account_column(self, rows: list[Row], outgoing: list[list[str]]) -> int | None:
         """Return the likeliest column of account numbers, if it has several values."""

@@ -7,6 +7,7 @@ from datetime import date
 from decimal import Decimal
 
 import pytest
+import xlsxwriter
 
 from bitnexus.cluster.errors import ExitCode
 from tests.cluster.bookkeeping.imports.corpus import spellings
@@ -363,3 +364,75 @@ def test_yen_sign_is_read(cells, encoding, preview):
     result = preview(text, f"--encoding {encoding} --currency =JPY", encoding)
     assert [250_000, -80_000] == amounts(result)
     assert "gives the currency" not in result.stderr
+
+
+CARD = (
+    "Text,Transaction amount,Transaction currency,Currency",
+    *("a,-9.10,USD,CHF", "b,-1.50,CHF,CHF", "c,-2.20,CHF,EUR"),
+)
+
+
+@pytest.mark.parametrize("options", ["", "--currency Currency"])
+def test_selection_by_the_currency_column_drops_no_row_of_that_currency(options, preview):
+    result = preview(table(*CARD), f"--where currency=CHF {options}")
+    assert ExitCode.INPUT == result.code
+    assert "'Transaction currency' has the original currencies" in result.stderr
+    answered = preview(table(*CARD), f"--where currency=CHF {options} --ignore-columns 4")
+    assert [Decimal("-9.10"), Decimal("-1.50")] == amounts(answered)
+
+
+def test_selection_by_the_currency_column_keeps_the_running_balance(preview):
+    rows = ("a,-5.00,CHF,CHF,95.00", "b,-9.10,USD,CHF,85.90", "c,-1.00,CHF,CHF,84.90")
+    text = table("Text,Amount,Amount currency,Currency,Balance", *rows)
+    assert [-5, Decimal("-9.10"), -1] == amounts(preview(text, "--where currency=CHF"))
+
+
+@pytest.mark.parametrize("options", ["--where currency=CHF", "--currency =CHF --where 5=CHF"])
+def test_undo_selects_by_the_currency_column(options, served, command, bank, file):
+    file.write_text(table(*CARD))
+    line = f"import {file} --account {bank} --counter-account {bank}:other {options}"
+    command(f"{line} --ignore-columns 'Transaction currency'")
+    command(f"{line} --undo --yes")
+    with served.ledger() as ledger:
+        assert 0 == ledger.account(bank).balance
+
+
+@pytest.fixture
+def preview_sheet(tmp_path):
+    def preview_sheet(rows, options):
+        """Write a pair of a number and a currency as a cell with a number format."""
+        file = tmp_path / "rows.xlsx"
+        with xlsxwriter.Workbook(file) as workbook:
+            sheet = workbook.add_worksheet()
+            for row, cells in enumerate(rows):
+                for at, cell in enumerate(cells):
+                    if isinstance(cell, tuple):
+                        style = workbook.add_format({"num_format": f"0.00 [${cell[1]}]"})
+                        sheet.write(row, at, cell[0], style)
+                    else:
+                        sheet.write(row, at, cell)
+        words = shlex.split(f"--account bank --counter-account other --currency =CHF {options}")
+        return run("import", file, *words, *OFFLINE)
+
+    return preview_sheet
+
+
+def test_whole_number_in_the_title_of_a_sheet_is_a_balance(preview_sheet):
+    rows = [
+        ("Balance at start", 5000),
+        ("Date", "Text", "Amount"),
+        ("2026-03-01", "Grocer", -58.4),
+        ("2026-03-02", "Rent", -800),
+        ("2026-03-03", "Your balance today", 4141.6),
+    ]
+    result = preview_sheet(rows, "")
+    assert ExitCode.INPUT == result.code
+    assert [5] == reported_rows(result)
+
+
+@pytest.mark.parametrize("code", ["USD", "CHF"])
+def test_number_format_of_a_foreign_fee_gets_a_warning(code, preview_sheet):
+    rows = [("Date", "Amount", "Fee"), ("2026-03-01", (-5.5, "CHF"), (0.3, code))]
+    result = preview_sheet(rows, "--fee Fee")
+    assert 0 == result.code, result.stderr
+    assert (code == "USD") == ("column 'Fee' gives the currency" in result.stderr)
