@@ -16,6 +16,8 @@ _STDERR: Final = 2
 
 def open_missing_descriptors() -> None:
     """Open the null device as each missing standard descriptor, also for child processes."""
+    if all(map(_is_open, range(_STDERR + 1))):  # a sandbox may have no null device
+        return
     # `open` returns the lowest free descriptor, so it never replaces an open descriptor.
     while (descriptor := os.open(os.devnull, os.O_RDWR)) <= _STDERR:
         os.set_inheritable(descriptor, True)  # noqa: FBT003 - the argument is positional only
@@ -29,3 +31,11 @@ def open_missing_streams() -> None:
         if getattr(sys, name) is None:
             stream = open(os.devnull, mode, encoding="utf-8", errors="backslashreplace")  # noqa: PTH123, SIM115 - open until the process exits
             setattr(sys, name, stream)
+
+
+def _is_open(descriptor: int) -> bool:
+    try:
+        os.fstat(descriptor)
+    except OSError:
+        return False
+    return True

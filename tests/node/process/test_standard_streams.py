@@ -60,6 +60,16 @@ subprocess.run([sys.executable, "-c", {child!r}], check=True)
     assert 0 == python(ALL, "-c", program).returncode
 
 
+def test_open_streams_need_no_null_device(tmp_path):
+    program = f"""
+import os
+from bitnexus.node.system.standard_streams import open_missing_streams
+os.devnull = {str(tmp_path / "missing")!r}
+open_missing_streams()
+"""
+    assert "" == python("</dev/null", "-c", program).stderr
+
+
 @pytest.mark.parametrize("closed", [">&-", ALL])
 def test_transfer_pays_and_succeeds(closed, served):
     source, target = (f"streams-{len(closed)}:{name}" for name in ("a", "b"))
