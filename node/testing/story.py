@@ -130,7 +130,8 @@ class Story:
 
     def note_result(self, result: object) -> None:
         """Record whether a job has returned an HTTP response with a server error."""
-        if (status := inspect.getattr_static(result, "status_code", None)) in range(500, 600):
+        status = inspect.getattr_static(result, "status_code", None)
+        if isinstance(status, int) and status in range(500, 600):
             self._retry_advice = (
                 f"A job returned the status {status}, so it did not run again. If your client "
                 "retries, call `raise_for_status()` in the job, and name its error in `retry_on`."

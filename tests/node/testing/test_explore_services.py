@@ -485,6 +485,23 @@ def test_an_error_that_becomes_a_response_gets_a_next_step(app):
     assert "A job returned the status 503" in report
 
 
+def test_a_job_may_return_a_status_code_that_cannot_be_compared():
+    class Column:
+        def __eq__(self, other):
+            raise ValueError("the truth value of an array is ambiguous")
+
+        __hash__ = None
+
+    class Table:
+        status_code = Column()
+
+    def read(run):
+        run.point("before the result")
+        return Table()
+
+    assert 1 == explore(lambda _, run: run.job(read, run), faults=0)
+
+
 def test_an_async_route_passes_with_the_advised_client(app):
     def explored(job):
         async def test(ledger, run):
