@@ -118,8 +118,8 @@ class LastKnownAddresses:
 
     def _end(self) -> None:
         if close := self._close:
+            close()  # first, because a direct call may use a connection that is not watched
             self.cancel()
-            close()
 
 
 class Resolution(NamedTuple):

@@ -256,6 +256,21 @@ def test_a_name_that_moves_during_the_connection_setup_closes_the_connection(mon
     run(connect())
 
 
+def test_a_connection_stays_watched_until_it_is_closed(monkeypatch):
+    async def move():
+        results = iter(["a", "again", "b"])
+        Dns(monkeypatch, lambda: (0.001, next(results)))
+        await resolve_in_attempts()
+        last_known = (await resolve_in_attempts()).last_known
+        watched = []
+        last_known.watch(lambda: watched.append(last_known.is_watched()))
+        await asyncio.sleep(5)
+        assert [True] == watched, "a direct call takes a connection that is not watched"
+        assert not last_known.is_watched()
+
+    run(move())
+
+
 def test_a_resolver_that_never_returns_gets_a_bounded_number_of_threads(monkeypatch):
     async def stay_connected():
         dns = Dns(monkeypatch, lambda: (0.001, "a"))
