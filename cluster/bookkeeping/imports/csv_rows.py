@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import csv
 from contextlib import suppress
 from itertools import islice
@@ -25,7 +24,7 @@ MAX_ROW_CHARACTERS: Final = 128 * 1024
 def csv_rows(chunks: Callable[[], Iterator[bytes]], options: FileOptions) -> RowSource:
     """Return the rows of the UTF-8 text that `chunks` yields."""
     rows = _delimited_rows(chunks, options)
-    if not codecs.lookup(options.encoding or "utf-8").name.startswith(("cp932", "shift_jis")):
+    if not (options.reads_yen and options.is_shift_jis):
         return rows
     return lambda: (
         (row, [ShiftJisCell(cell) if "\\" in cell else cell for cell in cells])

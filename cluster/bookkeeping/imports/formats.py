@@ -8,11 +8,16 @@ CSV or TSV.
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
+from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.json_texts import are_lines, split_lines, split_values
+from bitnexus.cluster.bookkeeping.imports.options import BackslashUndoOptions
 from bitnexus.cluster.bookkeeping.imports.rows import XLS_SIGNATURE, ZIP_SIGNATURE
 from bitnexus.node.system.files.text import utf8_chunks
 
@@ -79,6 +84,24 @@ def open_table(stream: BinaryIO, name: str, options: FileOptions) -> Table:
     opened = open_file(stream, name, options, needs_table=True)
     assert not callable(opened), "JSON was rejected"
     return opened
+
+
+def open_for_undo(stream: BinaryIO, name: str, options: FileOptions) -> list[Table]:
+    """Return each reading under which a version may have imported a table.
+
+    A reading with an error is omitted if another reading has none. Raises like `open_table`.
+    """
+    tables = []
+    if options.is_shift_jis:
+        for reading in (options, BackslashUndoOptions(**msgspec.structs.asdict(options))):
+            with suppress(TableError):
+                table = open_table(stream, name, reading)
+                if not any(isinstance(row, Fault) for row in table.read()):
+                    tables.append(table)
+    tables = tables or [open_table(stream, name, options)]
+    if former := tables[0].uncorrected():
+        tables.append(former)
+    return tables
 
 
 def _statement_format(start: bytes) -> str | None:

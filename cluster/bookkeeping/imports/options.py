@@ -8,6 +8,7 @@ decimal = "comma"
 
 from __future__ import annotations
 
+import codecs
 from pathlib import Path
 from typing import Annotated, ClassVar, Final, Literal, TypeVar
 
@@ -33,6 +34,8 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     moves_money: ClassVar[bool] = False
     """Whether an open question about the amounts stops the import, rather than being a warning."""
     is_undo: ClassVar[bool] = False
+    reads_yen: ClassVar[bool] = True
+    """Whether a backslash in a Shift JIS file is the yen sign."""
 
     user: str | None = None
     kind: str | None = None
@@ -66,6 +69,14 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     skip_rows: str | None = None
     keep_rows: str | None = None
     where: tuple[str, ...] | None = None
+
+    @property
+    def is_shift_jis(self) -> bool:
+        """Whether the encoding is a variant of Shift JIS."""
+        try:
+            return codecs.lookup(self.encoding or "utf-8").name.startswith(("cp932", "shift_jis"))
+        except (LookupError, ValueError):  # Reading the file reports an unknown encoding.
+            return False
 
     def table_options(self) -> list[str]:
         """Return the flags that are set and that apply only to tables."""
@@ -106,6 +117,12 @@ class UndoOptions(TransferOptions, frozen=True, kw_only=True):
     """
 
     is_undo: ClassVar[bool] = True
+
+
+class BackslashUndoOptions(UndoOptions, frozen=True, kw_only=True):
+    """Reads a Shift JIS file as version 0.11 did, in which a cell with a backslash was text."""
+
+    reads_yen: ClassVar[bool] = False
 
 
 _Options = TypeVar("_Options", bound=FileOptions)

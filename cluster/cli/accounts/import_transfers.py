@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 import typer
 
-from bitnexus.cluster.bookkeeping.imports.formats import open_table
+from bitnexus.cluster.bookkeeping.imports.formats import open_for_undo, open_table
 from bitnexus.cluster.bookkeeping.imports.options import (
     CONSTANT,
     TransferOptions,
@@ -62,14 +62,17 @@ def import_command(
     with open_input(file, is_whole=True) as stream, open_scratch_file() as scratch:
         assert not isinstance(stream, Pipe), "the whole input was read"
         with reading(file), one_round(partial(open_table, stream, file.name), options):
-            table = open_table(stream, file.name, options)
-            rows = TransferImport(table, scratch, request, report, options)
+            if request.undo:
+                tables = open_for_undo(stream, file.name, options)
+            else:
+                tables = [open_table(stream, file.name, options)]
+            readings = [
+                TransferImport(table, scratch, request, report, options) for table in tables
+            ]
         if request.undo:
-            readings = [rows]
-            if former := table.uncorrected():
-                readings.append(TransferImport(former, scratch, request, report, options))
             undo_import(nodes, request, report, partial(_find_imported, readings))
             return
+        [rows] = readings
         if request.dry_run:
             is_reachable, refusal = try_ledger(nodes, rows.compare)
             rows.preview(is_reachable=is_reachable, error=refusal)

@@ -9,6 +9,7 @@ from decimal import Decimal
 import pytest
 import xlsxwriter
 
+from bitnexus.cluster.bookkeeping.imports.options import FileOptions
 from bitnexus.cluster.errors import ExitCode
 from tests.cluster.bookkeeping.imports.corpus import spellings
 from tests.cluster.bookkeeping.imports.corpus.files import Entry, Layout, draw_entries, draw_signs
@@ -364,6 +365,42 @@ def test_yen_sign_is_read(cells, encoding, preview):
     result = preview(text, f"--encoding {encoding} --currency =JPY", encoding)
     assert [250_000, -80_000] == amounts(result)
     assert "gives the currency" not in result.stderr
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "請求額,2026/03/27,\\12000\n" + statement("a,-500", "b,700"),
+        table("Text,Amount,Note", "a,-500,x", "b,700,y") + "請求額,2026/03/27,,\\12000\n",
+        table("Text,Amount,Balance", "a,-500,\\9500", "b,700,\\10200", "c,-100,\\9000"),
+        table("Text,Amount,Fee,Balance", "a,-5,\\2,\\-7", "b,9,\\0,\\2", "c,-1,\\1,\\0"),
+    ],
+)
+def test_undo_reads_a_backslash_as_0_11_did(text, served, command, bank, file, monkeypatch):
+    file.write_bytes(text.encode("cp932"))
+    line = f"import {file} --account {bank} --counter-account {bank}:other --encoding cp932"
+    with monkeypatch.context() as patch:
+        patch.setattr(FileOptions, "reads_yen", False)
+        command(line)
+    command(f"{line} --undo --yes")
+    with served.ledger() as ledger:
+        assert 0 == ledger.account(bank).balance
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        statement("a,-\\500", "b,\\700"),
+        table("Text,Amount,Fee,Balance", "a,-5,\\2,\\-7", "b,9,\\0,\\2", "c,-2,\\1,\\-1"),
+    ],
+)
+def test_undo_reads_the_yen_sign(text, served, command, bank, file):
+    file.write_bytes(text.encode("cp932"))
+    line = f"import {file} --account {bank} --counter-account {bank}:other --encoding cp932"
+    command(line)
+    command(f"{line} --undo --yes")
+    with served.ledger() as ledger:
+        assert 0 == ledger.account(bank).balance
 
 
 CARD = (
