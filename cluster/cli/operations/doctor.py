@@ -290,6 +290,7 @@ def _valid_tokens(config: NodeConfig, token: str | None, timeout_s: float) -> It
     """Check the valid tokens of the chain and of the access file, if the caller may list them."""
     valid: list[ApiToken] = []
     after: str | None = "file-0"
+    first_index = math.inf
     with suppress(NoResponseError):
         while after is not None and config.access_file is not None:
             path = f"{TOKENS_PATH}?consistency=local&after={after}"
@@ -298,6 +299,7 @@ def _valid_tokens(config: NodeConfig, token: str | None, timeout_s: float) -> It
                 break
             page = msgspec.json.decode(body, type=TokenPage)
             valid += [one for one in page.tokens if one.status == "valid"]
+            first_index = min(first_index, page.read_index)
             after = page.next
     soon = time_text(int((time.time() + EXPIRY_WARNING_S) * 1_000_000))
     paying = [one for one in valid if one.users and {Right.PAY, Right.TRANSFER} & {*one.may}]
@@ -311,14 +313,20 @@ def _valid_tokens(config: NodeConfig, token: str | None, timeout_s: float) -> It
             one for one in valid if one.users and not one.strict_ids
         ],
     }
-    counts = Counter(listed.name for listed in valid)
+    # A token that was issued after the first page may have replaced a token of that page.
+    counts = Counter(
+        listed.name for listed in valid if not listed.issued or listed.issued.index <= first_index
+    )
     shared = [name for name, count in counts.items() if count > 1]
-    for name in shared:
+    for name in shared[:_SHOWN_TOKENS]:
         text = (
             f"two valid tokens are named {name}, one in the access file and one in the chain, so "
             f"the author of their entries is ambiguous. Run `bitnexus token remove {name}` for "
             "every node's access file, or revoke one digest of `bitnexus token list --live --json`"
         )
+        yield CheckResult("tokens", Severity.ADVICE, text)
+    if len(shared) > _SHOWN_TOKENS:
+        text = f"further names that belong to two valid tokens: {len(shared) - _SHOWN_TOKENS:,}"
         yield CheckResult("tokens", Severity.ADVICE, text)
     if after is None and not shared and not any(groups.values()):
         yield CheckResult("tokens", Severity.WELL, "no valid token needs a replacement")

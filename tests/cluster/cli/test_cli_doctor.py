@@ -385,3 +385,40 @@ async def test_advice_in_format_4_ends_the_warning_about_a_token_of_the_file(tmp
         remove_client(config.access_file, "controller")
         server._renew()
         assert ["no valid token needs a replacement"] == await advice()
+
+
+def listed_token(name, issued_index=None):
+    issued = None if issued_index is None else {"by": "admin", "index": issued_index}
+    fields = dict.fromkeys(["users", "expires", "booking_days", "revoked"])
+    return fields | {
+        "name": name,
+        "digest": "ab" * 32,
+        "status": "valid",
+        "may": ["read"],
+        "strict_ids": False,
+        "issued": issued and issued | {"timestamp": "2025-01-01T00:00:00.000000Z"},
+    }
+
+
+def advice_about(folder, monkeypatch, first, second):
+    """Check a list of tokens whose pages are as of the blocks 5 and 7."""
+    pages = [
+        {"tokens": first, "next": "chain-100", "read_index": 5},
+        {"tokens": second, "next": None, "read_index": 7},
+    ]
+    monkeypatch.setattr(doctor, "get", lambda *_, **__: (200, msgspec.json.encode(pages.pop(0))))
+    configure(folder, http_port=0, access_file="access.toml")
+    return [found.text for found in doctor._valid_tokens(load_config(folder), None, 1)]
+
+
+def test_a_rotation_between_two_pages_is_no_shared_name(folder, monkeypatch):
+    advice = advice_about(folder, monkeypatch, [listed_token("a", 2)], [listed_token("a", 7)])
+    assert ["no valid token needs a replacement"] == advice
+
+
+def test_many_shared_names_are_counted(folder, monkeypatch):
+    names = [f"till-{number}" for number in range(40)]
+    in_chain = [listed_token(name, 5) for name in names]
+    *shown, rest = advice_about(folder, monkeypatch, list(map(listed_token, names)), in_chain)
+    assert 10 == len(shown)
+    assert "further names that belong to two valid tokens: 30" == rest
