@@ -42,11 +42,6 @@ class ProvedLock:
     position: int
     timestamp_us: int
 
-    @property
-    def place(self) -> tuple[int, int]:
-        """The block index and the position, which sort in recording order."""
-        return self.index, self.position
-
 
 class Booked(NamedTuple):
     """An entry that changes the balance or the held amount. The tuples sort in booking order."""
@@ -100,7 +95,8 @@ class BookingOrder:
         if date > self._last:
             return False
         self._last_place = block.index, position
-        if (lock := self._first_lock) and date <= lock.through and self._last_place > lock.place:
+        lock = self._first_lock
+        if lock and date <= lock.through and self._last_place > (lock.index, lock.position):
             self.overridden_lock = lock
         terms = operation.terms
         hold_id = terms.original if isinstance(terms, FollowUp) else operation.id

@@ -49,7 +49,7 @@ class ShortPeriod:
         self.dated_range, self.recorded_range = (self._balance, self._balance), (0, 0)
         self.highest_dated_held, self.highest_held = self._held, 0
         self._period, self._lock = period, lock
-        self._first_place = first_lock.place if first_lock else None
+        self._first_place = (first_lock.index, first_lock.position) if first_lock else None
         self._rows: deque[PeriodRow] = deque()
         self._last = "", 0
 
@@ -57,7 +57,7 @@ class ShortPeriod:
         """Check a page's note, and that the page directly follows the previous page."""
         summary, lock = page.summary, self._lock
         assert summary is not UNSET
-        place = lock.place if lock else None
+        place = (lock.index, lock.position) if lock else None
         signed = read_note("summary.note", summary.note)
         expected = period_text(
             anchor.cluster_id,
