@@ -90,8 +90,12 @@ class Resends:
     # Events
 
     def add(self, ids: list[bytes], now_us: int) -> None:
-        """Start the backoff of single transactions that were just sent."""
-        self._schedule(ids, Backoff(), now_us)
+        """Start the backoff of single transactions that were just sent.
+
+        Without a leader, they need no timer, because the next route sends all that are pending.
+        """
+        if self._route.transit_us < NEVER_US:
+            self._schedule(ids, Backoff(), now_us)
 
     def add_batch(self, batch: Submission) -> None:
         """Make an ordered batch due."""
@@ -177,7 +181,7 @@ class Resends:
                 self._send_batch(batch, backoff, now_us)
 
     def _forget_settled(self, now_us: int) -> None:
-        """Drop the oldest due units that are settled, because a hold can last indefinitely."""
+        """Drop the oldest due units that are settled, because progress keeps extending a hold."""
         while self._singles and self._singles[0].backoff.due_us <= now_us:
             if self._pending.has_any(reversed(self._singles[0].ids)):  # the last id settles last
                 return

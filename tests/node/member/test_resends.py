@@ -206,14 +206,25 @@ def test_further_backlog_does_not_postpone_the_resend(member):
     assert START_US + BACKLOG_RESEND_US == member.resends.due_us
 
 
-@pytest.mark.parametrize("has_leader", [False, True])
-def test_settled_writes_are_forgotten_while_nothing_is_resent(has_leader):
-    """A follower without a leader resends nothing, and neither does a follower that advances."""
+def test_expired_writes_leave_no_timer_behind_an_accepted_write_without_a_leader():
     pending = PendingSubmissions()
-    route = Route()
-    if has_leader:
-        route = Forwarding(b"leader", pending, numbers=count(), send=[].append)
-    resends = Resends(route, pending)
+    resends = Resends(Route(), pending)
+    for number in range(1, 101):
+        now_us = START_US + number * RESEND_US
+        raw = transaction(number)
+        submission = Submission([raw], wait=Wait.ACCEPTED if number == 1 else Wait.COMMITTED)
+        pending.add_whole([submission], len(raw), is_queued=False)
+        resends.add(submission.ids, now_us)
+        if number > 1:
+            pending.expire(submission)
+        resends.tick(now_us)
+    assert 1 == len(pending)
+    assert [] == resends._singles
+
+
+def test_settled_writes_are_forgotten_while_the_forwards_advance():
+    pending = PendingSubmissions()
+    resends = Resends(Forwarding(b"leader", pending, numbers=count(), send=[].append), pending)
     submissions = []
     for number in range(1, 101):
         now_us = START_US + number * RESEND_US // 10
