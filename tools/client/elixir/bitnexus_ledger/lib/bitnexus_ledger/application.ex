@@ -4,11 +4,10 @@ defmodule BitNexusLedger.Application do
 
   use Application
 
-  @doc "Starts the application unless it is running. After a failure, calls return `:unavailable`."
+  @doc "Starts the application unless it has run. After a failure, calls return `:unavailable`."
   @spec ensure_started() :: term()
   def ensure_started do
-    # While the VM stops, a request to start an application would block or end the caller.
-    Process.whereis(BitNexusLedger.Pools) || match?({:stopping, _}, :init.get_status()) ||
+    Process.whereis(BitNexusLedger.Pools) || shutting_down?() ||
       Application.ensure_all_started(:bitnexus_ledger)
   end
 
@@ -22,5 +21,15 @@ defmodule BitNexusLedger.Application do
     ]
 
     Supervisor.start_link(children, strategy: :rest_for_one)
+  end
+
+  @impl true
+  def prep_stop(_state), do: :persistent_term.put(__MODULE__, :stopped)
+
+  # A request to start an application ends the caller while the VM stops. In OTP 26, it also
+  # deadlocks if `Application.stop/1` is waiting for the caller.
+  defp shutting_down? do
+    :persistent_term.get(__MODULE__, nil) == :stopped or
+      match?({:stopping, _}, :init.get_status())
   end
 end
