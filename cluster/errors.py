@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.system.printable import printable
 from bitnexus.node.system.signals import default_action
+from bitnexus.node.system.standard_streams import discard_closed_output
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -279,6 +280,7 @@ def cleaning_up() -> Iterator[None]:
         now = time.monotonic()
         if now - received_at >= _REPEAT_S:
             received_at = now
+            discard_closed_output()  # a failed write during the cleanup would replace the exit code
             sys.exit(ENDING[signal.Signals(number)])
 
     with ended_by(end):

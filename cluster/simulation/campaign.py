@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 from multiprocessing import resource_tracker
 from multiprocessing.context import SpawnContext, SpawnProcess
+from multiprocessing.popen_spawn_posix import Popen
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario
@@ -23,6 +24,7 @@ from bitnexus.cluster.simulation.world import Result, simulate
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
+    from multiprocessing.process import BaseProcess
 
     from bitnexus.cluster.simulation.faults import SimulatedFault
     from bitnexus.cluster.simulation.walks.search import FailedWalk
@@ -141,9 +143,16 @@ def _results(
 
 
 class _Worker(SpawnProcess):
-    def terminate(self) -> None:
-        """Send SIGKILL, because a worker blocks SIGTERM."""
-        self.kill()
+    @staticmethod
+    def _Popen(process: BaseProcess) -> Popen:  # noqa: N802 - a hook of `multiprocessing`
+        """Make termination send SIGKILL, because a worker blocks SIGTERM.
+
+        If a second Ctrl-C interrupts the pool's cleanup, the interpreter's exit handler terminates
+        the workers through this object, and waits for them.
+        """
+        popen = Popen(process)
+        popen.terminate = popen.kill  # type: ignore[method-assign]
+        return popen
 
 
 class _WorkerContext(SpawnContext):

@@ -1,4 +1,4 @@
-"""Replaces the standard streams that a process lacks with the null device.
+"""Replaces the standard streams that a process lacks or has lost with the null device.
 
 If descriptor 0, 1 or 2 is closed, the next file or socket gets its number. Output would then be
 written into that file, and libuv aborts the process when it closes such a descriptor. Entry points
@@ -8,9 +8,11 @@ import this module before their slow imports, so it uses only the standard libra
 from __future__ import annotations
 
 import os
+import select
 import sys
 from typing import Final
 
+_STDOUT: Final = 1
 _STDERR: Final = 2
 
 
@@ -31,6 +33,19 @@ def open_missing_streams() -> None:
         if getattr(sys, name) is None:
             stream = open(os.devnull, mode, encoding="utf-8", errors="backslashreplace")  # noqa: PTH123, SIM115 - open until the process exits
             setattr(sys, name, stream)
+
+
+def discard_closed_output() -> None:
+    """Redirect stdout and stderr to the null device if their terminal or pipe has closed."""
+    closed = select.POLLERR | select.POLLHUP
+    poll = select.poll()
+    for descriptor in (_STDOUT, _STDERR):
+        poll.register(descriptor, closed)
+    for descriptor, events in poll.poll(0):
+        if events & closed:
+            null = os.open(os.devnull, os.O_WRONLY)
+            os.dup2(null, descriptor)
+            os.close(null)
 
 
 def _is_open(descriptor: int) -> bool:

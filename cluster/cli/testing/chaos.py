@@ -7,10 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import resource
 import secrets
-import select
 import shlex
 import sys
 from dataclasses import dataclass
@@ -61,6 +59,7 @@ from bitnexus.cluster.local.postgres import PostgresMissingError, find_programs
 from bitnexus.cluster.local.process import catch_signals, raise_file_limit
 from bitnexus.cluster.output import print_result, print_table, write_json
 from bitnexus.node.system.files.staged import names_in
+from bitnexus.node.system.standard_streams import discard_closed_output
 
 if TYPE_CHECKING:
     from bitnexus.cluster.chaos.journal import Journal
@@ -403,7 +402,7 @@ async def _run(options: RunOptions, *, is_quiet: bool) -> tuple[tuple[str, ...],
         if number > 1:
             run.kill_now()
         run.asked_to_stop.set()
-        _discard_closed_output()
+        discard_closed_output()
 
     received = catch_signals(on_signal)
     watching = asyncio.create_task(_watch(run, is_quiet=is_quiet), name="show the run")
@@ -412,21 +411,11 @@ async def _run(options: RunOptions, *, is_quiet: bool) -> tuple[tuple[str, ...],
         return breaches, ENDING.get(received[0], ExitCode.INTERRUPTED) if received else None
     finally:
         if received:
-            _discard_closed_output()
+            discard_closed_output()
         watching.cancel()
         # The display fails if the terminal closes before SIGHUP is handled.
         with contextlib.suppress(asyncio.CancelledError, OSError):
             await watching
-
-
-def _discard_closed_output() -> None:
-    """Redirect stdout and stderr to the null device if their terminal or pipe has closed."""
-    poll = select.poll()
-    for stream in (sys.stdout, sys.stderr):
-        poll.register(stream, select.POLLERR | select.POLLHUP)
-    for descriptor, _ in poll.poll(0):
-        with Path(os.devnull).open("wb") as devnull:
-            os.dup2(devnull.fileno(), descriptor)
 
 
 async def _watch(run: Run, *, is_quiet: bool) -> None:

@@ -2,12 +2,13 @@
 
 import json
 import os
+import pty
 import re
 import shlex
 import signal
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from itertools import islice
 
@@ -249,18 +250,27 @@ def test_an_option_without_effect_gets_a_note(given, note, tmp_path, monkeypatch
 
 
 PAUSED_CAMPAIGN = """
-import signal
+import os, signal
 from bitnexus.cluster.cli.main import main
 from bitnexus.cluster.cli.testing import simulate
 
 def pause_after_last_run(move, reports, done, result):
     if done == 2:
-        print("paused", flush=True)
+        os.write(1, b"paused\\n")
         signal.pause()
 
 signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
+signal.signal(signal.SIGINT, signal.default_int_handler)
 simulate._report_run = pause_after_last_run
 main()
+"""
+INTERRUPTED_CLEANUP = """
+from multiprocessing.pool import Pool
+
+def interrupt(*_):
+    raise KeyboardInterrupt
+
+Pool._terminate_pool = staticmethod(interrupt)
 """
 
 
@@ -275,23 +285,47 @@ main()
 )
 def test_a_signal_ends_the_command_and_its_workers_quietly(send, number):
     """An idle worker holds the task queue's lock. The pipes close when every child has ended."""
+    with paused_campaign() as command:
+        send(command.pid, number)
+        output, errors = command.communicate(timeout=30)
+    assert 128 + number == command.returncode
+    assert b"" == output
+    assert b"" == errors
+
+
+def test_a_second_interrupt_during_the_cleanup_still_ends_the_workers():
+    with paused_campaign(INTERRUPTED_CLEANUP) as command:
+        os.killpg(command.pid, signal.SIGINT)
+        command.communicate(timeout=30)
+    assert ExitCode.INTERRUPTED == command.returncode
+
+
+def test_a_closed_terminal_does_not_change_the_exit_code():
+    controller, terminal = pty.openpty()
+    with paused_campaign(stderr=terminal) as command:
+        os.close(terminal)
+        os.close(controller)
+        os.killpg(command.pid, signal.SIGHUP)
+        command.communicate(timeout=30)
+    assert 128 + signal.SIGHUP == command.returncode
+
+
+@contextmanager
+def paused_campaign(prelude="", stderr=subprocess.PIPE):
     words = shlex.split("simulate --seeds 0:2 --profile calm --minutes 0.001 --workers 2")
     with subprocess.Popen(
-        [sys.executable, "-c", PAUSED_CAMPAIGN, *words],
+        [sys.executable, "-c", prelude + PAUSED_CAMPAIGN, *words],
         stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
+        stderr=stderr,
+        env=os.environ | {"TERM": "xterm"},
         start_new_session=True,
     ) as command:
         try:
             assert b"paused\n" == command.stdout.readline()
-            send(command.pid, number)
-            output, errors = command.communicate(timeout=30)
+            yield command
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(command.pid, signal.SIGKILL)
-    assert 128 + number == command.returncode
-    assert b"" == output
-    assert b"" == errors
 
 
 def test_a_replay_labels_the_passing_simulation_of_a_failing_walk(tmp_path):
