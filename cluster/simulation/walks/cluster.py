@@ -37,7 +37,7 @@ from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.ready import NEVER_US, HardState, Role
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
     from bitnexus.cluster.simulation.walks.delivery import Delays
     from bitnexus.consensus.block import Block
@@ -105,9 +105,12 @@ class RaftCluster:
         self.invite(name)
         self.start(name)
 
-    def invite(self, name: str) -> None:
-        """Give a machine the membership of the most up-to-date running member as its seeds."""
-        logs = [self[other].log for other in self.up]
+    def invite(self, name: str, *, sources: Sequence[str] = ()) -> None:
+        """Give a machine the membership of the most up-to-date source as its seeds.
+
+        By default, every running member is a source.
+        """
+        logs = [self[other].log for other in sources or self.up]
         if logs:
             roster = max(logs, key=lambda log: (log.last_term, log.last_index)).roster
             host = self.hosts[name]

@@ -15,6 +15,7 @@ from bitnexus.cluster.simulation.stuck import describe_raft
 from bitnexus.cluster.simulation.walks.chains import member_id, name_of
 from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US, Delays
 from bitnexus.cluster.simulation.walks.host import Space
+from bitnexus.consensus.elections import LEARNER_TIMEOUT_FACTOR
 from bitnexus.consensus.membership.changes import ChangeError, ChangeKind
 
 if TYPE_CHECKING:
@@ -45,7 +46,9 @@ class Recovery:
         """End the faults, and raise AssertionError if the cluster does not recover."""
         walk = self._walk
         self._end_faults()
-        if walk.random.getrandbits(1) and self._isolate_minority():
+        if walk.random.random() < walk.BARE_MAJORITIES and self._isolate_minority():
+            self._rejoin()
+            self._wait_for_learner()
             self._check_service("with only a majority connected")
             self._absent.clear()
             walk.reconnect()
@@ -87,7 +90,8 @@ class Recovery:
     def _isolate_minority(self) -> bool:
         """Cut off as many members as possible, and return False if the majority needs them all."""
         names = list(self._cluster.hosts)
-        for name in self._walk.random.sample(names, len(names)):
+        first = self._walk.victim() or names[0]
+        for name in (first, *self._walk.random.sample(names, len(names))):
             if self._is_majority(set(names) - self._absent - {name}):
                 self._absent.add(name)
         if self._absent:
@@ -96,20 +100,36 @@ class Recovery:
         return bool(self._absent)
 
     def _is_majority(self, names: set[str]) -> bool:
-        """Return True if these members can connect, and are a majority of each membership in use.
+        """Return True if these members are a majority of each membership that can take effect.
 
-        A member that has missed the addition of another member cannot connect to that member. An
-        absent learner counts as a voter, because the leader may still promote it.
+        An absent learner counts as a voter, because the leader may still promote it.
         """
-        hosts = self._cluster.hosts
-        if not all(hosts[name].contacts(peer) for name, peer in permutations(names, 2)):
-            return False
+        cluster = self._cluster
         present = set(map(member_id, names))
-        latest = [host.running.log.roster.latest for host in hosts.values()]
+        rosters = [host.running.log.roster for host in cluster.hosts.values()]
+        commit_index = max(cluster[name].log.commit_index for name in cluster.hosts)
+        uncommitted = [roster.latest for roster in rosters if roster.latest_index > commit_index]
         return all(
             len(membership.voters & present) > len(membership.keys - present)
-            for membership in (self._membership(), *latest)
+            for membership in (self._membership(), *uncommitted)
         )
+
+    def _rejoin(self) -> None:
+        """Run `node rejoin` for each member that refuses a peer, as that peer's alarm advises."""
+        cluster = self._cluster
+        present = sorted(cluster.hosts.keys() - self._absent)
+        for name, peer in permutations(present, 2):
+            if cluster.hosts[peer].contacts(name) and not cluster.hosts[name].accepts(peer):
+                cluster.note(f"{name} refuses {peer}, and the operator runs `node rejoin`")
+                cluster.invite(name, sources=present)
+
+    def _wait_for_learner(self) -> None:
+        """Allow for the late campaign of a learner that has missed its own promotion."""
+        cluster = self._cluster
+        present = [cluster[name] for name in cluster.up if name not in self._absent]
+        voters = {key for raft in present for key in raft.voters}
+        if any(raft.member in voters - raft.voters for raft in present):
+            cluster.run(LEARNER_TIMEOUT_FACTOR * cluster.config.election_max_us, until=self._agrees)
 
     # Serving
 

@@ -7,6 +7,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.simulation.walks.recovery import Recovery
+from bitnexus.cluster.simulation.walks.short import ShortWalk
 from bitnexus.cluster.simulation.walks.timed import TimedWalk
 from bitnexus.cluster.simulation.walks.untimed import UntimedWalk
 from bitnexus.cluster.simulation.world import FAILURES
@@ -17,8 +18,9 @@ if TYPE_CHECKING:
     from bitnexus.cluster.simulation.faults import SimulatedFault
     from bitnexus.cluster.simulation.walks.walk import Walk
 
-WALKS: Final[tuple[type[Walk], ...]] = (UntimedWalk, TimedWalk, UntimedWalk, TimedWalk, UntimedWalk)
-"""The walks of each seed. Together, they take up to twice as long as its simulation."""
+_LONG_WALKS: Final = (UntimedWalk, TimedWalk, UntimedWalk, TimedWalk, UntimedWalk)
+WALKS: Final[tuple[type[Walk], ...]] = (*_LONG_WALKS, *[ShortWalk] * len(_LONG_WALKS))
+"""The walks of each seed. Together, they take two to three times as long as its simulation."""
 MAX_RUNS: Final = 200
 """The maximum number of runs spent on minimizing one failure."""
 

@@ -7,7 +7,7 @@ repeatedly, as in figure 8 of the Raft paper, while the membership changes too.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from bitnexus.cluster.simulation.faults import SimulatedFault
 from bitnexus.cluster.simulation.walks.chains import member_id
@@ -24,7 +24,7 @@ _SAVES_PER_ROUND: Final = 0.8
 
 class UntimedWalk(Walk):
     STEPS = 400
-    SIZES = (3, 3, 4, 5)
+    SIZES: ClassVar[tuple[int, ...]] = (3, 3, 4, 5)
 
     def weights(self) -> dict[Callable[[], None], int]:
         random = self.random
@@ -93,16 +93,19 @@ class UntimedWalk(Walk):
             self.exchange(name)
 
     def elect(self) -> None:
-        """Let a member campaign among a bare majority, and stop as soon as it leads.
+        self.elect_among(self.cluster.up)
+
+    def elect_among(self, members: list[str]) -> None:
+        """Let one of these members campaign among a bare majority, and stop as soon as it leads.
 
         The new leader's blocks then reach only some members, so the logs diverge.
         """
         cluster = self.cluster
-        if not cluster.up:
+        if not members:
             return
-        name = self.random.choice(cluster.up)
+        name = self.random.choice(members)
         voters = cluster[name].voters
-        others = [other for other in cluster.up if other != name and member_id(other) in voters]
+        others = [other for other in members if other != name and member_id(other) in voters]
         names = [name, *self.random.sample(others, min(len(others), len(voters) // 2))]
         cluster.now_us += cluster.config.election_max_us
         for other in names:
@@ -117,11 +120,14 @@ class UntimedWalk(Walk):
 
     def exchange(self, *included: str) -> None:
         """Let a random subset of the members exchange messages for a few rounds."""
-        cluster = self.cluster
-        up = cluster.up
-        names = sorted({*included, *self.random.sample(up, self.random.randint(0, len(up)))})
+        up = self.cluster.up
+        names = {*included, *self.random.sample(up, self.random.randint(0, len(up)))}
+        self.run_rounds(sorted(names))
+
+    def run_rounds(self, names: list[str]) -> None:
+        """Let these members exchange messages for a random number of rounds."""
         for name in names:
-            cluster.advance(name)  # so that no member sticks to a silent leader
+            self.cluster.advance(name)  # so that no member sticks to a silent leader
         for _ in range(self.random.randrange(_MAX_ROUNDS)):
             self._run_round(names)
 

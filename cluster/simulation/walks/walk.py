@@ -37,6 +37,8 @@ class Walk:
 
     STEPS: ClassVar[int]
     SIZES: ClassVar[tuple[int, ...]]
+    BARE_MAJORITIES: ClassVar[float] = 0.5
+    """The share of the walks after which a bare majority must serve first."""
 
     def __init__(self, seed: int | str, *, is_traced: bool = True) -> None:
         self.random = Random(seed)
@@ -56,6 +58,11 @@ class Walk:
         """Draw the relative frequency of each action in this walk."""
         raise NotImplementedError
 
+    def begin(self) -> None:
+        """Start the initial members."""
+        for name in NAMES[: self.cluster.size]:
+            self.cluster.add(name)
+
     def step(self) -> None:
         self.random.choice(self._actions)()
 
@@ -65,8 +72,7 @@ class Walk:
         Each step has its own random stream, so a minimized walk can omit any step.
         """
         first_stream = self.random.getrandbits(62)
-        for name in NAMES[: self.cluster.size]:
-            self.cluster.add(name)
+        self.begin()
         for number in steps:
             self.random.seed(first_stream + number)
             self.step()

@@ -58,8 +58,40 @@ PLANTED = (
 )
 
 
+def ignoring_requested_votes(right):
+    def may_campaign(raft):
+        raft._is_vote_needed = False
+        return right(raft)
+
+    return may_campaign
+
+
+STALLED = "with only a majority connected"
+STALLS = (
+    Defect(
+        "a voter that missed an addition is never rejoined",
+        ((Recovery, "_rejoin", replaced(lambda _recovery: None)),),
+        STALLED,
+        first_seed=17,
+    ),
+    Defect(
+        "fetching ends before the follower has received the request",
+        ((Progress, "start_fetching", lambda right: lambda progress, _round: right(progress, 0)),),
+        STALLED,
+        first_seed=439,
+    ),
+    Defect(
+        "a read replica never campaigns",
+        ((Raft, "_may_campaign", ignoring_requested_votes),),
+        STALLED,
+        first_seed=9,
+    ),
+)
+
+
 def first_failure(defect):
-    failures = (run_walks(seed).failed for seed in range(defect.seeds))
+    seeds = range(defect.first_seed, defect.first_seed + defect.seeds)
+    failures = (run_walks(seed).failed for seed in seeds)
     return next(failed for failed in failures if failed is not None)
 
 
@@ -78,10 +110,15 @@ def test_walks_pass_and_reach_every_kind_of_event(seeds):
     assert set() == missing
 
 
-@pytest.mark.parametrize("defect", PLANTED, ids=lambda defect: defect.name)
+@pytest.mark.parametrize("defect", PLANTED + STALLS, ids=lambda defect: defect.name)
 def test_walks_detect_a_planted_defect(defect):
     with defect.planted():
         assert re.search(defect.found_by, first_failure(defect).violation)
+
+
+@pytest.mark.parametrize("defect", STALLS, ids=lambda defect: defect.name)
+def test_the_majority_serves_without_the_planted_stall(defect):
+    assert run_walks(defect.first_seed).failed is None
 
 
 def test_a_minimized_walk_is_short_and_names_only_the_faults_of_its_trace():
