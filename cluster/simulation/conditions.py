@@ -44,8 +44,6 @@ class Conditions:
     """If set, these limits replace the limits of the queue."""
     adds_read_replicas: bool = False
     """True if new members start as read replicas, which the administrator must promote."""
-    scrubs_intact_chains: bool = True
-    """If False, a scrubber runs only while its chain is damaged, which saves CPU time."""
 
     @property
     def slack_s(self) -> int:
@@ -73,8 +71,6 @@ class Conditions:
             facts.append(f"{self.small_blocks.transactions} transactions per queue")
         if self.adds_read_replicas:
             facts.append("new members start as read replicas")
-        if not self.scrubs_intact_chains:
-            facts.append("only damaged chains are scrubbed")
         return ", ".join(facts) or "default"
 
 
@@ -87,5 +83,4 @@ def draw_conditions(random: Random, *, has_groups: bool) -> Conditions:
         max_append_bytes=random.choice(APPEND_BYTES),
         small_blocks=random.choice((None, None, None, small_blocks)),
         adds_read_replicas=not random.randrange(3),
-        scrubs_intact_chains=not random.randrange(10),
     )

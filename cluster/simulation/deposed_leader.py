@@ -6,6 +6,8 @@ Random partitions rarely combine these steps:
 2. The leader is isolated instead, and seals requests that it cannot commit.
 3. When another member leads, it receives requests too. Only the follower reaches the old leader.
 4. The fault ends, and the old leader truncates its blocks.
+
+Other faults often interrupt the steps, so half of the seeds also run them after healing.
 """
 
 from __future__ import annotations
@@ -14,7 +16,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.chaos.fault_context import SkippedError
-from bitnexus.cluster.simulation.faults import SimulatedFault
+from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
+from bitnexus.cluster.simulation.plans import RECIPES
 from bitnexus.cluster.simulation.strikes import find_leader, links_of
 
 if TYPE_CHECKING:
@@ -47,6 +50,22 @@ def depose_leader(world: Stage, injection: Injection) -> Undo:
     else:
         steps.isolate_leader()
     return steps.end
+
+
+def depose_healthy_leader(world: Stage) -> bool:
+    """Run the steps to their end, if the seed selects that. Return True if they ran."""
+    kind, queue = SimulatedFault.DEPOSED_LEADER, world.queue
+    random = world.scenario.stream(f"final {kind}")
+    if kind not in world.scenario.fault_kinds() or random.getrandbits(1):
+        return False
+    injection = RECIPES[kind].draw(kind, 0.0, random)
+    try:
+        undo = depose_leader(world, injection)
+    except SkippedError:
+        return False
+    queue.run_until(queue.now_us + int(injection.for_s * MICROS_PER_SECOND))
+    undo()
+    return True
 
 
 class _Steps:

@@ -10,7 +10,7 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.cluster.simulation.members_watch import Watched
-from bitnexus.node.index.scrubber import Scrubber
+from bitnexus.node.index.scrubber import SLICE_BYTES, Scrubber
 from bitnexus.node.member.block_repair import Reread
 from bitnexus.node.member.catchup import serve
 from bitnexus.node.member.channel import Channel
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 IO_US: Final = 2_000
 """The longest duration of a read or a repair."""
 SCRUB_US: Final = 50_000
-"""The interval between two steps of the scrubber."""
+"""The interval between two steps of the scrubber while a block is damaged."""
 SCRUB_REST_US: Final = 500_000
 SCRUB_BYTES: Final = 4_096
 CHECK_SIGNED_ONCE: Final = lru_cache(maxsize=10_000)(check_signed)
@@ -66,10 +66,15 @@ class DiskReads:
         self._random = random
         self._later = later
 
-    def start(self, *, scrubs_intact_chain: bool) -> None:
-        """Start scrubbing the chain from genesis, until the machine crashes."""
+    def start(self) -> None:
+        """Start scrubbing the chain from genesis, until the machine crashes.
+
+        Each committed block is scrubbed once. Further passes run only while a block is damaged,
+        because they would otherwise repeat the same checks on the same bytes.
+        """
+        chain = self._machine.chain
         scrubber = Scrubber(
-            self._machine.chain,
+            chain,
             faults=lambda _parent, _blocks: [],
             on_block=lambda index, what: self.damaged(DamagedBlockError(index, what)),
             on_rows=lambda _rows: None,
@@ -77,10 +82,10 @@ class DiskReads:
         )
 
         def scrub() -> None:
-            has_work = scrubs_intact_chain or bool(self._machine.chain.damaged)
-            if has_work and not self._machine.is_paused:
-                scrubber.step(SCRUB_BYTES)
-            self._later(SCRUB_US if has_work else SCRUB_REST_US, scrub)
+            has_new_blocks = scrubber.progress.next_index <= chain.hard_state.commit_index
+            if (chain.damaged or has_new_blocks) and not self._machine.is_paused:
+                scrubber.step(SCRUB_BYTES if chain.damaged else SLICE_BYTES)
+            self._later(SCRUB_US if chain.damaged else SCRUB_REST_US, scrub)
 
         self._later(SCRUB_US, scrub)
 

@@ -132,7 +132,7 @@ _IN_EVERY_SUBSET: Final = _PROGRESS | {
     SimulatedFault.FORGERY: 0.05,
     SimulatedFault.SHORT_APPEND: 0.2,
     SimulatedFault.OLD_MESSAGES: 0.8,
-    SimulatedFault.DEPOSED_LEADER: 16.0,
+    SimulatedFault.DEPOSED_LEADER: 8.0,
     SimulatedFault.OUTAGE: 0.12,
     SimulatedFault.LOST_ANSWER: 0.02,
 }

@@ -227,7 +227,7 @@ class Machine:
         self._connect_peers()
         self._note(b"start", "starts")
         self._world.watch.started(self)
-        self.reads.start(scrubs_intact_chain=self._world.scenario.conditions.scrubs_intact_chains)
+        self.reads.start()
         self._check_disk_space()
 
     def _make_raft(self, random: Random) -> Raft:

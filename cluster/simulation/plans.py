@@ -114,11 +114,11 @@ class RunSize(NamedTuple):
 
 
 RUN_SIZES: Final = (
-    RunSize(52, "records", (3, 3, 3, 3, 4, 5), (1, 2, 3), 6.0),
+    RunSize(60, "records", (3, 3, 3, 3, 4, 5), (1, 2, 3), 5.0),
     RunSize(3, "records", (5, 7), (6,), 10.0),
     RunSize(1, "records", (3, 5), (3,), 60.0),
     RunSize(4, "accounts", (3,), (1,), 2.4),
-    RunSize(36, "payments", (3,), (1,), 2.4),
+    RunSize(28, "payments", (3,), (1,), 2.4),
     RunSize(4, "mixed", (3, 3, 5), (1, 2), 1.5),
 )
 """Most runs are small, because they reach far more elections and truncations per CPU second."""

@@ -23,6 +23,7 @@ from bitnexus.cluster.checker.check import Write, WriteOutcome, check_history
 from bitnexus.cluster.simulation.administrator import Administrator, MemberSlot
 from bitnexus.cluster.simulation.bank_clients import BankClients, MixedClients, PaymentClients
 from bitnexus.cluster.simulation.clients import Clients
+from bitnexus.cluster.simulation.deposed_leader import depose_healthy_leader
 from bitnexus.cluster.simulation.events import WALL_US, EventQueue
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, REACHES_MEMBERS, SimulatedFault
 from bitnexus.cluster.simulation.forgery import forge_blocks, shorten_append
@@ -317,6 +318,8 @@ class World:
         if self._has_administrator:
             self._settle_members()
         self._probe_members()
+        if depose_healthy_leader(self):
+            self._probe_members()
         self._settle_accounts()
         # A lost message is resent after a delay that can be as long as the faults have lasted.
         self._settle_requests(PROGRESS_S + 2 * self.queue.now_us // MICROS_PER_SECOND)
@@ -343,7 +346,13 @@ class World:
         self.queue.run_until(end_us, stop=lambda: not self.clients.probes_open)
         self._check_probes("commit", within_s)
         settled_us = end_us + SETTLE_S * MICROS_PER_SECOND
-        has_converged = partial(_have_converged, members, len(self.watch.committed))
+        next_index = len(self.watch.committed)
+
+        def has_converged() -> bool:
+            # Distant members never have the same head while the leader keeps sealing expiries.
+            is_slow = self.scenario.conditions.slack_s > 0
+            return _have_same_head(members) or (is_slow and _have_applied(members, next_index))
+
         self.queue.run_until(settled_us, stop=has_converged)
         assert has_converged(), self._stuck("the nodes' heads still differ after healing")
         self.queue.run_until(settled_us, stop=lambda: not self._damaged())
@@ -498,16 +507,14 @@ class World:
         return [_column(machine) for machine in self.machines]
 
 
-def _have_converged(members: list[Machine], next_index: int) -> bool:
-    """Return whether all members have applied the same head, or all have applied `next_index`.
-
-    Distant members never have the same head while the leader keeps sealing expiries.
-    """
+def _have_same_head(members: list[Machine]) -> bool:
     logs = [machine.running.raft.log for machine in members]
-    if all(log.applied_index >= next_index for log in logs):
-        return True
     is_applied = all(log.applied_index == log.last_index for log in logs)
     return is_applied and len({log.last_tip.hash for log in logs}) == 1
+
+
+def _have_applied(members: list[Machine], index: int) -> bool:
+    return all(machine.running.raft.log.applied_index >= index for machine in members)
 
 
 def _is_idle(machine: Machine, ids: list[bytes]) -> bool:

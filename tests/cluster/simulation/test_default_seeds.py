@@ -17,6 +17,7 @@ from bitnexus.consensus.messages import AppendReply
 from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.reads import ForwardedReads
 from bitnexus.consensus.ready import NEVER_US
+from bitnexus.node.index.scrubber import Scrubber
 from bitnexus.node.member.apply import BlockApplier
 from bitnexus.node.member.block_repair import BlockRepair
 from bitnexus.node.member.books import MemberBooks
@@ -110,25 +111,25 @@ DOES_NOTHING = replaced(lambda *_: None)
 PLANTS = {
     "in 15 s without node": (9, Leadership, "next_commit_index", waits_for_all),
     "no majority confirmed it": (0, Leadership, "_confirm_reads", reads_by_lease),
-    "no leadership transfer": (5, Leadership, "_send_timeout_now", replaced(lambda *_, **__: [])),
+    "no leadership transfer": (2, Leadership, "_send_timeout_now", replaced(lambda *_, **__: [])),
     "a retry has no outcome": (2, RecordedRetries, "settle", DOES_NOTHING),
-    "that its leader lacks": (32, Raft, "_send", acknowledges_own_tail),
+    "that its leader lacks": (29, Raft, "_send", acknowledges_own_tail),
     "is still pending": (9, Deduplicator, "__init__", keeps_ids),
     "is due, but still open": (38, MemberBooks, "reset_expiries", DOES_NOTHING),
-    "lacks the last follow-up": (10, TransferCache, "add", evicts_follow_ups_first),
-    "still leads after": (17, Raft, "_transfer_leadership_at_once", stays_after_removal),
+    "lacks the last follow-up": (4, TransferCache, "add", evicts_follow_ups_first),
+    "still leads after": (18, Raft, "_transfer_leadership_at_once", stays_after_removal),
     "a stale read at .*: index": (3, ForwardedReads, "__init__", repeats_read_tokens),
-    "wrong period lock": (57, Tail, "move_to", keeps_lock),
+    "wrong period lock": (13, Tail, "move_to", keeps_lock),
     "but the model gives": (37, sources, "_steps", stops_at_64_bits),
     "has no response": (4, Submissions, "_accept_in_bulk", overlooks_shared_ids),
     "as committed, which contradicts the chain": (
-        17,
+        18,
         BlockApplier,
         "watch_change",
         reports_every_change_as_committed,
     ),
     # Two backoffs that outlast their cause: after a leader's refusals, and after a reconnection.
-    "waiting 5 s: .* 3 pending writes": (10, Replica, "_on_heartbeat", replaced(Replica._step)),
+    "waiting 5 s: .* 3 pending writes": (163, Replica, "_on_heartbeat", replaced(Replica._step)),
     "still damaged .* cannot read the blocks": (8, BlockRepair, "reachable", DOES_NOTHING),
 }
 """For each violation, the first seed to try and the plant that causes the violation."""
@@ -189,11 +190,25 @@ def test_default_seeds_pass_and_reach_every_key_state():
     assert set() == missing
 
 
+def test_a_healthy_leader_is_deposed_after_healing():
+    traces = ("\n".join(simulate(from_seed(seed), readable=True).trace) for seed in range(10))
+    assert any("FAULT deposed leader" in trace.partition("HEAL")[2] for trace in traces)
+
+
+def test_every_seed_scrubs_its_intact_chains(monkeypatch):
+    def fail(*_):
+        raise AssertionError("the scrubber runs")
+
+    monkeypatch.setattr(Scrubber, "_take", fail)
+    violations = {simulate(from_seed(seed)).violation for seed in range(20)}
+    assert {"AssertionError: the scrubber runs"} == violations
+
+
 def test_short_runs_reach_the_follow_ups_of_a_hold():
     verdicts = ("increase", "capture", "reverse", "exceeds_transfer", "already_reversed")
     missing = {f"decided: {verdict}" for verdict in verdicts}
-    scenarios = [run for run in map(from_seed, range(1000, 1020)) if run.workload == "payments"]
-    for scenario in scenarios:
+    scenarios = [run for run in map(from_seed, range(1000, 1100)) if run.workload == "payments"]
+    for scenario in scenarios[:8]:
         missing -= simulate(scenario).coverage.keys()
     assert set() == missing
 
