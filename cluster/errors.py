@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 import sys
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from enum import IntEnum, unique
 from typing import TYPE_CHECKING, Final
 
@@ -280,7 +280,8 @@ def cleaning_up() -> Iterator[None]:
         now = time.monotonic()
         if now - received_at >= _REPEAT_S:
             received_at = now
-            discard_closed_output()  # a failed write during the cleanup would replace the exit code
+            with suppress(OSError):
+                discard_closed_output()  # a failed write in the cleanup would change the exit code
             sys.exit(ENDING[signal.Signals(number)])
 
     with ended_by(end):

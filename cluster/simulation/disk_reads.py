@@ -69,11 +69,11 @@ class DiskReads:
     def start(self) -> None:
         """Start scrubbing the chain from genesis, until the machine crashes.
 
-        Each committed block is scrubbed once. Further passes run only while a block is damaged,
-        because they would otherwise repeat the same checks on the same bytes.
+        An intact chain gets a single pass, because further passes would repeat the same checks on
+        the same bytes. `finish_scrubbing` completes that pass.
         """
         chain = self._machine.chain
-        scrubber = Scrubber(
+        self._scrubber = scrubber = Scrubber(
             chain,
             faults=lambda _parent, _blocks: [],
             on_block=lambda index, what: self.damaged(DamagedBlockError(index, what)),
@@ -88,6 +88,17 @@ class DiskReads:
             self._later(SCRUB_US if chain.damaged else SCRUB_REST_US, scrub)
 
         self._later(SCRUB_US, scrub)
+
+    def finish_scrubbing(self) -> None:
+        """Scrub the rest of an intact chain and begin the next pass. Neither may report damage."""
+        machine = self._machine
+        if machine.chain.damaged:
+            return
+        while self._scrubber.step():
+            pass
+        self._scrubber.step(SCRUB_BYTES)
+        reported = machine.running.block_repair.damaged
+        assert not reported, f"the scrubber of {machine.name} reports the intact blocks {reported}"
 
     def begin(self, effects: Effects) -> None:
         """Start the block reads and repairs that the driver requested."""

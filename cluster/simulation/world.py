@@ -192,6 +192,7 @@ class World:
         self._check_history()
         for machine in self._members():
             self._await_responses(machine)
+            machine.reads.finish_scrubbing()
 
     def result(self, violation: str | None) -> Result:
         return Result(

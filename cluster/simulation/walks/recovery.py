@@ -115,20 +115,28 @@ class Recovery:
         )
 
     def _rejoin(self) -> None:
-        """Run `node rejoin` for each member that refuses a peer, as that peer's alarm advises."""
+        """Run `node rejoin` for each member that refuses a peer and cannot fetch its addition."""
         cluster = self._cluster
         present = sorted(cluster.hosts.keys() - self._absent)
         for name, peer in permutations(present, 2):
-            if cluster.hosts[peer].contacts(name) and not cluster.hosts[name].accepts(peer):
+            refuses = cluster.hosts[peer].contacts(name) and not cluster.hosts[name].accepts(peer)
+            if refuses and not any(self._serves_addition(other, name, peer) for other in present):
                 cluster.note(f"{name} refuses {peer}, and the operator runs `node rejoin`")
                 cluster.invite(name, sources=present)
+
+    def _serves_addition(self, source: str, name: str, added: str) -> bool:
+        """Return True if `name` can fetch a committed membership with `added` from `source`."""
+        hosts = self._cluster.hosts
+        log = self._cluster[source].log
+        can_connect = hosts[name].contacts(source) and hosts[source].accepts(name)
+        return can_connect and member_id(added) in log.roster.at(log.commit_index).keys
 
     def _wait_for_learner(self) -> None:
         """Allow for the late campaign of a learner that has missed its own promotion."""
         cluster = self._cluster
         present = [cluster[name] for name in cluster.up if name not in self._absent]
         voters = {key for raft in present for key in raft.voters}
-        if any(raft.member in voters - raft.voters for raft in present):
+        if any(raft.member in voters & raft.log.roster.latest.learners for raft in present):
             cluster.run(LEARNER_TIMEOUT_FACTOR * cluster.config.election_max_us, until=self._agrees)
 
     # Serving
@@ -252,12 +260,15 @@ class Recovery:
         return self._walk.random.choice(sorted(voters - {leader}))
 
     def _stuck(self, failure: str) -> str:
-        cluster = self._cluster
-        members = [
-            ", ".join(describe_raft(name, cluster[name], cluster[name].dropped, name_of))
-            for name in cluster.up
-        ]
-        return f"{failure}: {'; '.join(members)}"
+        return f"{failure}: {'; '.join(map(self._describe, self._cluster.up))}"
+
+    def _describe(self, name: str) -> str:
+        raft = self._cluster[name]
+        facts = describe_raft(name, raft, raft.dropped, name_of)
+        facts.append(f"has the voters {' '.join(sorted(map(name_of, raft.voters)))}")
+        if name in self._absent:
+            facts.append("is excluded from the check")
+        return ", ".join(facts)
 
 
 def _has_joined(raft: Raft) -> bool:

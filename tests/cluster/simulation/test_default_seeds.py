@@ -195,13 +195,19 @@ def test_a_healthy_leader_is_deposed_after_healing():
     assert any("FAULT deposed leader" in trace.partition("HEAL")[2] for trace in traces)
 
 
-def test_every_seed_scrubs_its_intact_chains(monkeypatch):
-    def fail(*_):
-        raise AssertionError("the scrubber runs")
+@pytest.mark.parametrize("seed", range(5))
+def test_a_seed_detects_a_scrubber_that_keeps_its_tip_for_the_next_pass(seed):
+    def keeps_tip(right):
+        def step(self, *limits):
+            tip = self._tip
+            size_bytes = right(self, *limits)
+            self._tip = self._tip if size_bytes else tip
+            return size_bytes
 
-    monkeypatch.setattr(Scrubber, "_take", fail)
-    violations = {simulate(from_seed(seed)).violation for seed in range(20)}
-    assert {"AssertionError: the scrubber runs"} == violations
+        return step
+
+    with Defect("a stale tip", ((Scrubber, "step", keeps_tip),), "block").planted():
+        assert simulate(from_seed(seed)).violation is not None
 
 
 def test_short_runs_reach_the_follow_ups_of_a_hold():
