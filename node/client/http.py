@@ -33,13 +33,7 @@ if TYPE_CHECKING:
 
 SUPERSEDED: Final = "another attempt has ended the call"
 """A request that is cancelled with this message leaves the idle connections open."""
-HEDGED: Final = "the hedged request has ended"
-"""A request that is cancelled with this message during a lookup leaves a spare connection."""
 
-_MAX_SPARES: Final = 100
-"""The limit on the spare connections that wait for a lookup."""
-_SPARE_TIMEOUT_S: Final = 9.0
-"""Covers a slow lookup and the connection setup. After a pause of the loop, an answer is stale."""
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _MAX_HEAD_BYTES: Final = 1 << 16
 _PART_BYTES: Final = 1 << 16
@@ -325,7 +319,6 @@ class HttpClient:
         self._idle: dict[Origin, list[_Connection]] = {}
         self._busy: set[_Connection] = set()
         """The connections that `aclose` interrupts. A direct call closes its own connection."""
-        self._spares: set[asyncio.Task[None]] = set()
         self._is_closed = False
         self.direct_loop: asyncio.AbstractEventLoop | None = None
         """The loop to which direct calls move, or None if the client makes no direct calls."""
@@ -337,8 +330,6 @@ class HttpClient:
             connection.close()
         for origin in list(self._idle):
             self._close_idle(origin)
-        if spares := [spare for spare in self._spares if spare.cancel()]:
-            await asyncio.wait(spares)
         await asyncio.sleep(0)  # asyncio closes the sockets in its next iteration
 
     async def request(  # noqa: PLR0913 - the options are keyword-only
@@ -429,36 +420,11 @@ class HttpClient:
         connection = await self._take(origin)
         if connection is None:
             lookups = {} if lookups is None else lookups
-            try:
-                connection = await self._connect(url, origin, connect_s, lookups)
-            except (ConnectError, asyncio.CancelledError) as error:
-                if isinstance(error, ConnectError) or HEDGED in error.args:
-                    self._start_spare(url, origin, lookups)
-                raise
+            connection = await self._connect(url, origin, connect_s, lookups)
         if not is_outside(self.direct_loop):
             self._busy.add(connection)
         self._standby.refresh((origin.host, origin.port))
         return connection
-
-    def _start_spare(self, url: str, origin: Origin, lookups: OwnLookups) -> None:
-        """Open an idle connection in the background if a request has ended before its lookup.
-
-        With slow lookups, status requests and hedged requests would otherwise never connect.
-        """
-        is_pending = (origin.host, origin.port) in lookups
-        if is_pending and not self._is_closed and len(self._spares) < _MAX_SPARES:
-            spare = asyncio.create_task(self._open_spare(url, origin, dict(lookups)))
-            self._spares.add(spare)
-            spare.add_done_callback(self._spares.discard)
-
-    async def _open_spare(self, url: str, origin: Origin, lookups: OwnLookups) -> None:
-        from bitnexus.node.client.resolver import wait_for_answer
-
-        with suppress(ConnectError, TimeoutError):
-            async with asyncio.timeout(_SPARE_TIMEOUT_S):
-                if await wait_for_answer(origin.host, origin.port, lookups):
-                    connection = await self._connect(url, origin, _SPARE_TIMEOUT_S, lookups)
-                    self._release(origin, connection)
 
     def _release(self, origin: Origin, connection: _Connection) -> None:
         """Return a connection to the pool if its response was read completely, or close it."""

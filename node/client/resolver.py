@@ -11,8 +11,6 @@ A lookup *answers* if it returns addresses, or reports that the name does not ex
    failed temporarily or has run for `_LATE_S`. A name that does not exist has no such addresses.
 3. Such a connection stays open only while the name is looked up every second, until an answer
    confirms its addresses. An answer that lacks one of these addresses closes the connection.
-4. If an attempt ends before its own lookup, the pool may use the answer for a *spare* connection.
-   No call needs that connection yet, so it never uses the last known addresses.
 
 Only the address is reused, so TLS still checks the certificate against the name.
 """
@@ -154,14 +152,6 @@ async def resolve(host: str, port: int, lookups: OwnLookups) -> Resolution:
             return Resolution(last_known.addresses, last_known)
     # The callers of one lookup must not share a traceback.
     raise copy(outcome or OSError(f"{host} no longer exists"))
-
-
-async def wait_for_answer(host: str, port: int, lookups: OwnLookups) -> bool:
-    """Wait as `resolve` does, and return True if an answer decides its result. See rule 4."""
-    name = _name_of(host, port)
-    own = lookups[host, port]
-    await name.wait_for(own)
-    return name.answer.number >= own.number
 
 
 async def connect_by_name(

@@ -24,7 +24,6 @@ from bitnexus.node.client.cluster_pin import ClusterPin
 from bitnexus.node.client.direct import MAX_BLOCKING_S, is_outside, move_to_loop, start_directly
 from bitnexus.node.client.errors import LedgerClientError, UnavailableError, UsageError
 from bitnexus.node.client.http import (
-    HEDGED,
     SUPERSEDED,
     ConnectError,
     HttpClient,
@@ -759,7 +758,7 @@ class Attempts:
                     asked[asyncio.create_task(ask(node))] = node, self._loop.time()
         finally:
             for call in asked:
-                call.cancel(HEDGED)
+                call.cancel()
             await asyncio.gather(*asked, return_exceptions=True)
 
     async def _watch(self, first: asyncio.Task[Any], hedge_s: float) -> float:

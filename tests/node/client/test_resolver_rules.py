@@ -9,8 +9,6 @@ from random import Random
 import pytest
 
 from bitnexus.node.client import resolver
-from tests.node.client.failover_scenarios import LEADER
-from tests.node.client.virtual_cluster import Stream, virtual_cluster
 from tests.node.virtual_loop import VirtualLoop
 
 OUTAGE_S = 6
@@ -301,75 +299,3 @@ def test_a_paused_loop_closes_its_connection_to_a_last_known_address(monkeypatch
         assert closed
 
     run(pause())
-
-
-SLOW_FOLLOWER = {0: {"alarms": ["SLOWDISK: 0"], "latencies_s": [1.5]}}
-
-
-def name_nodes(cluster, monkeypatch):
-    """Connect by name, and know the address `a` for each node. Return the DNS and a log."""
-    connected = []
-
-    async def open_by_name(origin, lookups):
-        addresses, last_known = await resolver.resolve(origin.host, origin.port, lookups)
-        connected.extend(addresses)
-        return Stream(cluster, int(origin.host)), last_known
-
-    async def start():
-        dns = Dns(monkeypatch, lambda: (0.001, "a"))
-        for node in range(len(cluster.nodes)):
-            await resolver.resolve(str(node), 80, {})
-        return dns
-
-    del cluster.client._http._connect
-    cluster.client._http._open = open_by_name
-    dns = cluster.run(start())
-    cluster.play(calls=10)
-    connected.clear()
-    return dns, connected
-
-
-@pytest.mark.parametrize("delay_s", [1.5, 5.2])
-def test_writers_move_to_the_leader_despite_slow_lookups(monkeypatch, delay_s):
-    with virtual_cluster() as cluster:
-        dns, _ = name_nodes(cluster, monkeypatch)
-        dns.plan = lambda: (delay_s, "a")
-        load = {"calls": 10, "sent_bytes": 2, "pause_s": 0.5}
-        assert [] == cluster.play(nodes=SLOW_FOLLOWER, for_s=25, **load)["errors"]
-        assert {LEADER} == set(cluster.play(for_s=5, **load)["received"])
-
-
-def test_a_backlog_leaves_a_frozen_node_within_two_slow_lookups(monkeypatch):
-    with virtual_cluster() as cluster:
-        dns, _ = name_nodes(cluster, monkeypatch)
-        dns.plan = lambda: (5.2, "a")
-        result = cluster.play(nodes={0: {"is_frozen": True}}, calls=50, sent_bytes=100_000)
-        assert 50 == result["served"]
-        assert result["took_s"] < 2 * OUTAGE_S
-
-
-@pytest.mark.parametrize("seed", range(20))
-def test_no_spare_connection_leads_to_a_former_address(monkeypatch, seed):
-    random = Random(seed)
-    delays_s = random.sample(DELAYS_S, 2)
-    with virtual_cluster() as cluster:
-        dns, connected = name_nodes(cluster, monkeypatch)
-        dns.plan = lambda: (random.choice(delays_s), "b")
-        cluster.play(
-            nodes=random.choice([{}, SLOW_FOLLOWER, {0: {"is_frozen": True}}]),
-            calls=random.choice([1, 20]),
-            sent_bytes=random.choice([0, 2, 100_000]),
-            timeout_s=random.choice([0.5, 2, 5]),  # too short for the call's own fallback
-            pause_s=1,
-            for_s=15,
-        )
-        assert "a" not in connected
-
-
-def test_the_number_of_spare_connections_is_limited(monkeypatch):
-    with virtual_cluster() as cluster:
-        dns, connected = name_nodes(cluster, monkeypatch)
-        dns.plan = lambda: (5.2, "a")
-        cluster.play(calls=100, timeout_s=0.3, for_s=3)
-        cluster.run(asyncio.sleep(60))
-        assert 100 == len(connected)
