@@ -4,11 +4,20 @@ defmodule BitNexusLedger.Application do
 
   use Application
 
-  @doc "Starts the application unless it has run. After a failure, calls return `:unavailable`."
+  @controller_timeout_ms 1000
+
+  @doc "Starts the application unless it is running. After a failure, calls return `:unavailable`."
   @spec ensure_started() :: term()
   def ensure_started do
-    Process.whereis(BitNexusLedger.Pools) || shutting_down?() ||
+    unless Process.whereis(BitNexusLedger.Pools) do
+      # In OTP 26, the application controller blocks while it stops an application, whose callback
+      # may be the caller. A start would deadlock, so first send a request that has a timeout.
+      Application.started_applications(@controller_timeout_ms)
       Application.ensure_all_started(:bitnexus_ledger)
+    end
+  catch
+    # The controller is blocked, or the VM is stopping.
+    :exit, reason -> {:error, reason}
   end
 
   @impl true
@@ -21,15 +30,5 @@ defmodule BitNexusLedger.Application do
     ]
 
     Supervisor.start_link(children, strategy: :rest_for_one)
-  end
-
-  @impl true
-  def prep_stop(_state), do: :persistent_term.put(__MODULE__, :stopped)
-
-  # A request to start an application ends the caller while the VM stops. In OTP 26, it also
-  # deadlocks if `Application.stop/1` is waiting for the caller.
-  defp shutting_down? do
-    :persistent_term.get(__MODULE__, nil) == :stopped or
-      match?({:stopping, _}, :init.get_status())
   end
 end
