@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from bitnexus.cluster.bookkeeping.imports.amounts import SHARED_SYMBOLS, currency_code, split_amount
 from bitnexus.cluster.bookkeeping.imports.arithmetic import number
 from bitnexus.cluster.bookkeeping.imports.errors import RowFinding
-from bitnexus.cluster.bookkeeping.imports.header import split_unit, usual_role
+from bitnexus.cluster.bookkeeping.imports.header import split_unit, typed_name, usual_role
 from bitnexus.cluster.bookkeeping.imports.names import CREDIT_WORDS, DEBIT_WORDS, USUAL_NAMES, fold
 from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell
 from bitnexus.consensus.currencies import DECIMALS
@@ -60,6 +60,10 @@ class StatedCurrency(NamedTuple):
     can_be_ignored: bool = False
     """Whether `--ignore-columns` can name the source."""
     is_fee: bool = False
+    column_number: int | None = None
+    """The number of the source, if it is a column of currencies."""
+    separate_column: str | None = None
+    """The column that `--where currency=CODE` compares instead of the source."""
 
     def contradicts(self, booked: str) -> bool:
         """Return whether the amount would be booked in another currency."""
@@ -81,6 +85,13 @@ class StatedCurrency(NamedTuple):
             text += "Check the currency of such rows"
         elif self.is_fee:
             text += "Convert the fees in the file, or omit their rows with `--skip-rows ROWS`"
+        elif self.separate_column:
+            where = f"--where {self.column_number}="
+            option = f"{where}{booked} {where}" if self.column_number else "--skip-rows ROWS"
+            text += (
+                f"`--where currency={booked}` compares only {self.separate_column}, so omit such "
+                f"rows with `{option}`"
+            )
         else:
             text += (
                 f"Omit such rows with `--currency ={booked} --where currency={booked}`, or import "
@@ -129,6 +140,9 @@ class CurrencyColumns:
         if sum(role != "fee" for role in self.amount_roles.values()) < len(_SIDES):
             pair = self._pair([at for at in coded if at not in self.originals])
             self.amount_roles = pair | self.amount_roles
+        exact = (at for at, name in enumerate(names) if typed_name(name) == "currency")
+        self.separate_at = next((at for at in exact if at not in self.amount_roles), None)
+        """The column with the name `Currency`, unless it belongs to one of the amounts."""
         has_unit = any(
             unit and unit.is_certain for role, unit in self._units.items() if role != "fee"
         )
@@ -168,8 +182,10 @@ class CurrencyColumns:
 
     def stated(self, cells: list[str]) -> Iterator[StatedCurrency]:
         """Yield the currencies that a row states or may state for its amount and its fee."""
+        separate = None if self.separate_at is None else self._source(self.separate_at)
         for role in self._amounts:
-            yield from self._stated_for(role, cells)
+            for found in self._stated_for(role, cells):
+                yield found._replace(separate_column=separate)
         for at in self._unexplained:
             if at in self._named:
                 code = _code_or_number(cells[at])
@@ -203,6 +219,7 @@ class CurrencyColumns:
                     is_certain=decides and currency_code(text) is not None,
                     can_be_ignored=True,
                     is_fee=is_fee,
+                    column_number=at + 1,
                 )
 
     def _unit(self, at: int) -> StatedCurrency | None:

@@ -15,7 +15,6 @@ from bitnexus.cluster.bookkeeping.imports.names import (
     TARGET_NAMES,
     fold,
 )
-from bitnexus.cluster.bookkeeping.imports.options import CONSTANT
 from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell, HiddenRow
 
 if TYPE_CHECKING:
@@ -75,9 +74,12 @@ class RowFilter:
         """
         columns, options = self._columns, self._options
         if columns.is_statement and options.moves_money and len(currencies - {None}) > 1:
-            if columns.currencies.is_per_amount:
+            if not columns.currencies.is_per_amount:
+                return self._choice("currencies", columns.roles.get("currency"), rows, "")
+            at = columns.currencies.separate_at
+            # With a constant and that column's selection, the row checks report a foreign amount.
+            if at is None or at not in self._wanted or "currency" not in columns.constants:
                 return self._currency_choice(sorted(filter(None, currencies)), rows)
-            return self._choice("currencies", columns.roles.get("currency"), rows, "")
         if is_confirmed:
             return None
         if columns.is_statement and (at := self._account_column(rows, outgoing)) is not None:
@@ -97,12 +99,11 @@ class RowFilter:
         """Return whether `--where currency=CODE` compares the currency of each row's amount.
 
         A separate currency column takes precedence, because the amount's column may have the
-        currency before a conversion. Only `--currency =CODE` overrides that column.
+        currency before a conversion.
         """
         currencies = self._columns.currencies
-        is_overridden = (self._options.currency or "").startswith(CONSTANT)
         is_separate = at is not None and at not in currencies.amount_roles
-        return currencies.is_per_amount and (is_overridden or not is_separate)
+        return currencies.is_per_amount and not is_separate
 
     def _account_column(self, rows: list[Row], outgoing: list[list[str]]) -> int | None:
         """Return the likeliest column of account numbers, if it has several values."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 import typer
 
+from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.formats import open_for_undo, open_table
 from bitnexus.cluster.bookkeeping.imports.options import (
     CONSTANT,
@@ -66,9 +67,15 @@ def import_command(
                 tables = open_for_undo(stream, file.name, options)
             else:
                 tables = [open_table(stream, file.name, options)]
-            readings = [
-                TransferImport(table, scratch, request, report, options) for table in tables
-            ]
+            readings: list[TransferImport] = []
+            errors: list[CommandError | TableError] = []
+            for table in tables:
+                try:
+                    readings.append(TransferImport(table, scratch, request, report, options))
+                except (CommandError, TableError) as error:
+                    errors.append(error)
+            if not readings:  # An undo needs only one valid reading.
+                raise errors[0]
         if request.undo:
             undo_import(nodes, request, report, partial(_find_imported, readings))
             return

@@ -226,9 +226,6 @@ FOREIGN = {
     "only foreign rows have a currency": table(
         "Amount,Amount currency", "-5.00,", "+150.00,USD", "+7.00,"
     ),
-    "an account's currency": table(
-        "Amount,Amount currency,Currency", "-5.00,CHF,CHF", "+150.00,USD,CHF", "+7.00,CHF,CHF"
-    ),
     "after many rows": table(
         SPLIT, "a,5.00,CHF,,", *["z,0.00,CHF,,"] * 1_200, "b,,,150.00,USD", "c,,,7.00,CHF"
     ),
@@ -403,6 +400,17 @@ def test_undo_reads_the_yen_sign(text, served, command, bank, file):
         assert 0 == ledger.account(bank).balance
 
 
+def test_undo_omits_a_reading_without_the_inferred_fee_column(served, command, bank, file):
+    rows = ("a,-5,\\2,\\-7", "b,9,\\0,\\2", "c,-2,\\1,\\-1")
+    file.write_bytes(table("Text,Amount,Extra,Balance", *rows).encode("cp932"))
+    line = f"import {file} --account {bank} --counter-account {bank}:other --encoding cp932"
+    line += f" --fee-account {bank}:fees --open-accounts --currency =CHF"
+    command(line)
+    command(f"{line} --undo --yes")
+    with served.ledger() as ledger:
+        assert 0 == ledger.account(bank).balance
+
+
 CARD = (
     "Text,Transaction amount,Transaction currency,Currency",
     *("a,-9.10,USD,CHF", "b,-1.50,CHF,CHF", "c,-2.20,CHF,EUR"),
@@ -418,13 +426,43 @@ def test_selection_by_the_currency_column_drops_no_row_of_that_currency(options,
     assert [Decimal("-9.10"), Decimal("-1.50")] == amounts(answered)
 
 
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        (table(*CARD), "--where 4=CHF --where 4="),
+        (
+            table("Amount,Amount currency,Currency", "+150.00,USD,CHF", "-1.50,CHF,CHF"),
+            "--where 3=CHF --where 3=",
+        ),
+        (
+            table(f"{SPLIT},Currency", "a,9.10,USD,,,CHF", "b,1.50,CHF,,,CHF", "c,,,2.20,CHF,EUR"),
+            "--where 4=CHF --where 4=",
+        ),
+        (
+            table("Credit (USD),Debit (CHF),Currency", "9.10,,CHF", ",1.50,CHF", ",2.20,EUR"),
+            "--skip-rows ROWS",
+        ),
+    ],
+)
+def test_constant_currency_does_not_override_the_currency_column(text, advice, preview):
+    options = "--currency =CHF --where currency=CHF"
+    result = preview(text, options)
+    assert ExitCode.INPUT == result.code
+    assert "gives the currency USD" in result.stderr
+    assert f"compares only column 'Currency', so omit such rows with `{advice}`" in result.stderr
+    answered = preview(text, f"{options} {advice.replace('ROWS', '2')}")
+    assert [Decimal("-1.50")] == amounts(answered)
+
+
 def test_selection_by_the_currency_column_keeps_the_running_balance(preview):
     rows = ("a,-5.00,CHF,CHF,95.00", "b,-9.10,USD,CHF,85.90", "c,-1.00,CHF,CHF,84.90")
     text = table("Text,Amount,Amount currency,Currency,Balance", *rows)
     assert [-5, Decimal("-9.10"), -1] == amounts(preview(text, "--where currency=CHF"))
 
 
-@pytest.mark.parametrize("options", ["--where currency=CHF", "--currency =CHF --where 5=CHF"])
+@pytest.mark.parametrize(
+    "options", ["--where currency=CHF", "--currency =CHF --where currency=CHF"]
+)
 def test_undo_selects_by_the_currency_column(options, served, command, bank, file):
     file.write_text(table(*CARD))
     line = f"import {file} --account {bank} --counter-account {bank}:other {options}"
