@@ -151,7 +151,7 @@ class _Worker(SpawnProcess):
         the workers through this object, and waits for them.
         """
         popen = Popen(process)
-        popen.terminate = popen.kill  # type: ignore[method-assign]
+        popen.terminate = popen.kill  # type: ignore[method-assign]  # `Popen` has no hook for it
         return popen
 
 
