@@ -229,7 +229,7 @@ defmodule BitNexusLedger.ScriptedTest do
   end
 
   test "the warning about recording time has no account or figures, and is logged once" do
-    :ok = Application.stop(:bitnexus_ledger)
+    NeverStarted.reset()
     account = response(200, ~s({"account": "ada", "balance": "1", "notice": "It is 12.34 EUR"}))
     proof = response(200, ~s({"next": null}), "bitnexus-notice: It is 12.34 EUR\r\n")
     reads = List.duplicate({~w(accounts ada), account}, 9) ++ [{~w(accounts ada proof), proof}]

@@ -23,6 +23,14 @@ defmodule :telemetry do
   end
 end
 
+defmodule NeverStarted do
+  @moduledoc "Puts the application in the state that it has in a release's one-off task."
+  def reset do
+    :ok = Application.stop(:bitnexus_ledger)
+    :persistent_term.erase(BitNexusLedger.Application)
+  end
+end
+
 defmodule ScriptedServer do
   @moduledoc "Sends given responses, and reports each request to the test as `{:request, bytes}`."
 

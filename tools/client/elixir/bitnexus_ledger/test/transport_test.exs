@@ -226,8 +226,16 @@ defmodule BitNexusLedger.TransportTest do
     end
   end
 
-  test "concurrent calls start the application if it is not running" do
+  test "a call does not start the application again after a stop" do
     :ok = Application.stop(:bitnexus_ledger)
+    on_exit(fn -> Application.start(:bitnexus_ledger) end)
+    url = serve([response(200, ~s({"next": null}))])
+    assert {:error, error} = BitNexusLedger.read(["users"], [], urls: [url])
+    assert error.message =~ "is not running"
+  end
+
+  test "concurrent calls start the application if it has not run yet" do
+    NeverStarted.reset()
     {url, ca_file} = serve_tls(certificate())
     read = fn _ -> BitNexusLedger.read(["users"], [], urls: [url], ca_file: ca_file) end
     results = Task.async_stream(1..20, read, max_concurrency: 20, timeout: :infinity)
@@ -235,7 +243,7 @@ defmodule BitNexusLedger.TransportTest do
   end
 
   test "a call returns while the application controller is blocked, as by a stop callback" do
-    :ok = Application.stop(:bitnexus_ledger)
+    NeverStarted.reset()
     on_exit(fn -> Application.start(:bitnexus_ledger) end)
     url = serve([])
     :sys.suspend(:application_controller)
