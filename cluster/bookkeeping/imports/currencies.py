@@ -62,8 +62,8 @@ class StatedCurrency(NamedTuple):
     is_fee: bool = False
     column_number: int | None = None
     """The number of the source, if it is a column of currencies."""
-    separate_column: str | None = None
-    """The column that `--where currency=CODE` compares instead of the source."""
+    selecting_columns: str = ""
+    """The other columns by which `--where currency=CODE` selects the row despite the source."""
 
     def contradicts(self, booked: str) -> bool:
         """Return whether the amount would be booked in another currency."""
@@ -85,12 +85,12 @@ class StatedCurrency(NamedTuple):
             text += "Check the currency of such rows"
         elif self.is_fee:
             text += "Convert the fees in the file, or omit their rows with `--skip-rows ROWS`"
-        elif self.separate_column:
+        elif self.selecting_columns:
             where = f"--where {self.column_number}="
             option = f"{where}{booked} {where}" if self.column_number else "--skip-rows ROWS"
             text += (
-                f"`--where currency={booked}` compares only {self.separate_column}, so omit such "
-                f"rows with `{option}`"
+                f"`--where currency={booked}` selects each row with {booked} in "
+                f"{self.selecting_columns}, so omit such rows with `{option}`"
             )
         else:
             text += (
@@ -152,6 +152,14 @@ class CurrencyColumns:
             if at not in self.amount_roles and at != roles.get("currency")
             if not has_unit or usual_role(names[at]) == "currency"
         ]
+        self.billing_columns = [
+            at
+            for at in self._unexplained
+            if self.is_per_amount and self._cells(at) and at not in self.originals
+        ]
+        """The columns, such as `Ccy`, that may have the currency to which amounts are converted."""
+        selecting = self.billing_columns if self.separate_at is None else [self.separate_at]
+        self._selecting_columns = " or ".join(map(self._source, selecting))
 
     @property
     def is_per_amount(self) -> bool:
@@ -182,10 +190,9 @@ class CurrencyColumns:
 
     def stated(self, cells: list[str]) -> Iterator[StatedCurrency]:
         """Yield the currencies that a row states or may state for its amount and its fee."""
-        separate = None if self.separate_at is None else self._source(self.separate_at)
         for role in self._amounts:
             for found in self._stated_for(role, cells):
-                yield found._replace(separate_column=separate)
+                yield found._replace(selecting_columns=self._selecting_columns)
         for at in self._unexplained:
             if at in self._named:
                 code = _code_or_number(cells[at])

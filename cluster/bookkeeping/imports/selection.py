@@ -54,7 +54,11 @@ class RowFilter:
         rejected = []
         for at, wanted in self._wanted.items():
             codes = self._columns.currencies.codes(cells) if at in self._currency_keys else []
-            values = codes or [self._value(at, cells)]
+            value = self._value(at, cells)
+            values = codes or [value]
+            if codes and at is None and _comparable(value) in wanted:
+                # The amount may be converted. The row checks stop the import at such a row.
+                values += [cells[other] for other in self._columns.currencies.billing_columns]
             if wanted.isdisjoint(map(_comparable, values)):
                 rejected.append(values[0])
         return rejected
@@ -76,9 +80,8 @@ class RowFilter:
         if columns.is_statement and options.moves_money and len(currencies - {None}) > 1:
             if not columns.currencies.is_per_amount:
                 return self._choice("currencies", columns.roles.get("currency"), rows, "")
-            at = columns.currencies.separate_at
-            # With a constant and that column's selection, the row checks report a foreign amount.
-            if at is None or at not in self._wanted or "currency" not in columns.constants:
+            # With a constant and such a selection, the row checks report a foreign amount.
+            if "currency" not in columns.constants or not self._selects_by_other_column():
                 return self._currency_choice(sorted(filter(None, currencies)), rows)
         if is_confirmed:
             return None
@@ -104,6 +107,13 @@ class RowFilter:
         currencies = self._columns.currencies
         is_separate = at is not None and at not in currencies.amount_roles
         return currencies.is_per_amount and not is_separate
+
+    def _selects_by_other_column(self) -> bool:
+        """Return whether a currency column can select a row whose amount has another currency."""
+        currencies = self._columns.currencies
+        if currencies.separate_at is not None:
+            return currencies.separate_at in self._wanted
+        return None in self._currency_keys and bool(currencies.billing_columns)
 
     def _account_column(self, rows: list[Row], outgoing: list[list[str]]) -> int | None:
         """Return the likeliest column of account numbers, if it has several values."""

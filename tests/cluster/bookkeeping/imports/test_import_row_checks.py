@@ -449,9 +449,44 @@ def test_constant_currency_does_not_override_the_currency_column(text, advice, p
     result = preview(text, options)
     assert ExitCode.INPUT == result.code
     assert "gives the currency USD" in result.stderr
-    assert f"compares only column 'Currency', so omit such rows with `{advice}`" in result.stderr
+    assert f"with CHF in column 'Currency', so omit such rows with `{advice}`" in result.stderr
     answered = preview(text, f"{options} {advice.replace('ROWS', '2')}")
     assert [Decimal("-1.50")] == amounts(answered)
+
+
+CONVERTED = ("a,-9.10,USD,CHF", "b,-1.50,CHF,CHF")
+SELECT_CHF = "--currency =CHF --where currency=CHF"
+
+
+@pytest.mark.parametrize("name", ["Ccy", "Währung", "Devise", "Card currency"])
+def test_selection_asks_if_another_column_has_the_selected_currency(name, preview):
+    text = table(f"Text,Transaction amount,Transaction currency,{name}", *CONVERTED)
+    result = preview(text, SELECT_CHF)
+    assert ExitCode.INPUT == result.code
+    assert f"in column {name!r}, so omit such rows with `--where 4=CHF --where 4=`" in result.stderr
+    omitted = preview(text, f"{SELECT_CHF} --where 4=CHF --where 4=")
+    assert [Decimal("-1.50")] == amounts(omitted)
+    converted = preview(text, f"{SELECT_CHF} --ignore-columns 4")
+    assert [Decimal("-9.10"), Decimal("-1.50")] == amounts(converted)
+
+
+def test_another_currency_column_omits_no_amount_of_the_selected_currency(preview):
+    rows = ("a,-1,CHF,EUR", "b,-2,CHF,", "c,-3,USD,USD", "d,-4,CHF,CHF")
+    assert [-1, -2, -4] == amounts(preview(table("Text,Amount,Amount ccy,Ccy", *rows), SELECT_CHF))
+
+
+def test_another_currency_column_selects_no_amount_with_a_foreign_code(preview):
+    text = table("Text,Amount,Amount ccy,Card currency", "a,-9 USD,USD,CHF", "b,-1 CHF,CHF,CHF")
+    assert [-1] == amounts(preview(text, SELECT_CHF))
+
+
+def test_undo_selects_by_another_currency_column(served, command, bank, file):
+    file.write_text(table("Text,Transaction amount,Transaction currency,Ccy", *CONVERTED))
+    line = f"import {file} --account {bank} --counter-account {bank}:other {SELECT_CHF}"
+    command(f"{line} --ignore-columns 'Transaction currency'")  # books the rows that 0.11.0 did
+    command(f"{line} --undo --yes")
+    with served.ledger() as ledger:
+        assert 0 == ledger.account(bank).balance
 
 
 def test_selection_by_the_currency_column_keeps_the_running_balance(preview):
