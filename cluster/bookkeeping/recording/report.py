@@ -81,11 +81,12 @@ class Summary:
 class ImportReport:
     """The output of one import. With --json, human-readable text goes to stderr."""
 
-    def __init__(self, file: Path, unit: str, *, as_json: bool) -> None:
-        """`unit` is `row` for a table and `line` for JSON."""
+    def __init__(self, file: Path, unit: str, *, as_json: bool, lists_faults: bool = True) -> None:
+        """`unit` is `row` or `line`. Unless `lists_faults` is true, `refuse` prints nothing."""
         self.file = file
         self._unit = unit
         self.as_json = as_json
+        self._lists_faults = lists_faults
 
     def note(self, text: str) -> None:
         """Print a human-readable line, with or without --json."""
@@ -106,7 +107,7 @@ class ImportReport:
     ) -> NoReturn:
         """List the first validation errors, or all of them, and raise CommandError."""
         shown = sorted(faults)[: None if lists_all else SHOWN_FAULTS]
-        for fault in shown:
+        for fault in shown if self._lists_faults else ():
             if self.as_json:
                 write_json({"line": fault.line, "error": fault.detail, "exit_code": int(code)})
             elif len(faults) > 1:

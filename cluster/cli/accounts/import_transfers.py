@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -68,14 +69,12 @@ def import_command(
             else:
                 tables = [open_table(stream, file.name, options)]
             readings: list[TransferImport] = []
-            errors: list[CommandError | TableError] = []
-            for table in tables:
-                try:
-                    readings.append(TransferImport(table, scratch, request, report, options))
-                except (CommandError, TableError) as error:
-                    errors.append(error)
-            if not readings:  # An undo needs only one valid reading.
-                raise errors[0]
+            if len(tables) > 1:  # An undo needs only one valid reading.
+                quiet = ImportReport(file, "row", as_json=nodes.as_json, lists_faults=False)
+                for table in tables:
+                    with suppress(CommandError, TableError):
+                        readings.append(TransferImport(table, scratch, request, quiet, options))
+            readings = readings or [TransferImport(tables[0], scratch, request, report, options)]
         if request.undo:
             undo_import(nodes, request, report, partial(_find_imported, readings))
             return

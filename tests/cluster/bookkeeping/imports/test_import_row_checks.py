@@ -411,6 +411,22 @@ def test_undo_omits_a_reading_without_the_inferred_fee_column(served, command, b
         assert 0 == ledger.account(bank).balance
 
 
+def test_undo_prints_the_errors_of_no_omitted_reading(command, bank, file, monkeypatch):
+    rows = (f"{bank}a,-5,\\2,\\-7", f"{bank}b,9,\\0,\\2", f"{bank}c,-2,\\1,\\-1", ",0,\\1,\\-2")
+    file.write_bytes(table("id,Amount,Fee,Balance", *rows).encode("cp932"))
+    line = f"import {file} --account {bank} --counter-account {bank}:other --encoding cp932"
+    line += " --keep-ids"
+    with monkeypatch.context() as patch:
+        patch.setattr(FileOptions, "reads_yen", False)
+        command(line)
+    undone = command(f"{line} --undo --yes --json")
+    assert [2, 3, 4] == sorted(document["line"] for document in undone.documents)
+
+    file.write_bytes(table("id,Amount,Fee,Balance", *rows[:3], ",1,\\0,\\0").encode("cp932"))
+    refused = command(f"{line} --undo --yes --json", ExitCode.INPUT)
+    assert [5] == [document["line"] for document in refused.documents if "line" in document]
+
+
 CARD = (
     "Text,Transaction amount,Transaction currency,Currency",
     *("a,-9.10,USD,CHF", "b,-1.50,CHF,CHF", "c,-2.20,CHF,EUR"),
