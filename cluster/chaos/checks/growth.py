@@ -69,8 +69,10 @@ def check_growth(tally: Tally, case: Case) -> list[Trend]:
 def _lives(case: Case) -> Iterator[list[Numbered[Observation]]]:
     """Yield the observations of each process lifetime, without its warm-up."""
     by_node: dict[str, list[Numbered[Observation]]] = {}
+    load_end_us = _load_end_us(case)
     for each in sorted(case.every(Observation), key=lambda each: each.line.at_us):
-        by_node.setdefault(each.line.node, []).append(each)
+        if each.line.at_us <= load_end_us:
+            by_node.setdefault(each.line.node, []).append(each)
     for node, seen in by_node.items():
         ends = [each.line.start_us for each in case.every(FaultRecord) if node in each.line.down]
         ends += [each.line.at_us for each in seen if not each.line.is_alive]
@@ -79,6 +81,13 @@ def _lives(case: Case) -> Iterator[list[Numbered[Observation]]]:
         for _, group in groupby(alive, itemgetter(0)):
             life = [each for _, each in group]
             yield life[int(len(life) * _WARM_UP) :]
+
+
+def _load_end_us(case: Case) -> float:
+    """Return when the load ended. The run then reads each node's history, which fills caches."""
+    if case.end is None or case.end.healing_us is None:
+        return math.inf
+    return max([case.end.healing_us, *(write.over_us for write in case.asked)])
 
 
 def _trend(life: Sequence[Numbered[Observation]], what: str) -> Trend | None:

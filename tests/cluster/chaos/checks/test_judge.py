@@ -397,6 +397,18 @@ def test_growth_is_measured_between_restarts():
     assert 0 == rule(with_lines(*observations(rss=3_000_000), *restarts), RunRule.MEMORY).looked_at
 
 
+@pytest.mark.parametrize(("grows_from_s", "breaches"), [(0, 1), (160, 0)])
+def test_the_final_reads_of_the_books_are_no_leak(grows_from_s, breaches):
+    """They read the whole history from each node, which fills caches that the load did not use."""
+    lines = [
+        Observation(node="a", at_us=at * S, rss_bytes=3_000_000 * max(0, at - grows_from_s))
+        for at in range(0, 250, 2)
+    ]
+    *history, end = with_lines(*lines)
+    end = msgspec.structs.replace(end, at_us=250 * S, healing_us=160 * S)
+    assert breaches == rule([*history, end], RunRule.MEMORY).breaches
+
+
 def test_majority_must_be_fully_connected():
     """A majority must be up and linked in both directions, and clients must reach a member."""
     none = frozenset()
