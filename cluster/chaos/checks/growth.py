@@ -50,11 +50,11 @@ class Trend(msgspec.Struct, frozen=True, kw_only=True):
 def check_growth(tally: Tally, case: Case) -> list[Trend]:
     limits = case.header.limits
     trends = []
-    for life in _lives(case):
-        for what, rule, limit in (
-            ("rss_bytes", RunRule.MEMORY, limits.rss_growth_bytes),
-            ("descriptors", RunRule.DESCRIPTORS, limits.descriptor_growth),
-        ):
+    for what, rule, limit, end_us in (
+        ("rss_bytes", RunRule.MEMORY, limits.rss_growth_bytes, _load_end_us(case)),
+        ("descriptors", RunRule.DESCRIPTORS, limits.descriptor_growth, math.inf),
+    ):
+        for life in _lives(case, end_us):
             trend = _trend(life, what)
             if trend is None:
                 continue
@@ -66,12 +66,11 @@ def check_growth(tally: Tally, case: Case) -> list[Trend]:
     return trends
 
 
-def _lives(case: Case) -> Iterator[list[Numbered[Observation]]]:
-    """Yield the observations of each process lifetime, without its warm-up."""
+def _lives(case: Case, end_us: float) -> Iterator[list[Numbered[Observation]]]:
+    """Yield the observations of each process lifetime until `end_us`, without its warm-up."""
     by_node: dict[str, list[Numbered[Observation]]] = {}
-    load_end_us = _load_end_us(case)
     for each in sorted(case.every(Observation), key=lambda each: each.line.at_us):
-        if each.line.at_us <= load_end_us:
+        if each.line.at_us <= end_us:
             by_node.setdefault(each.line.node, []).append(each)
     for node, seen in by_node.items():
         ends = [each.line.start_us for each in case.every(FaultRecord) if node in each.line.down]

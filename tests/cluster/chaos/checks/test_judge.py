@@ -409,6 +409,16 @@ def test_the_final_reads_of_the_books_are_no_leak(grows_from_s, breaches):
     assert breaches == rule([*history, end], RunRule.MEMORY).breaches
 
 
+def test_descriptors_must_not_leak_during_the_final_reads():
+    lines = [
+        Observation(node="a", at_us=at * S, descriptors=50 + 2 * max(0, at - 160))
+        for at in range(0, 280, 2)
+    ]
+    *history, end = with_lines(*lines)
+    end = msgspec.structs.replace(end, at_us=280 * S, healing_us=160 * S)
+    assert 1 == rule([*history, end], RunRule.DESCRIPTORS).breaches
+
+
 def test_majority_must_be_fully_connected():
     """A majority must be up and linked in both directions, and clients must reach a member."""
     none = frozenset()
