@@ -81,15 +81,24 @@ class Summary:
 class ImportReport:
     """The output of one import. With --json, human-readable text goes to stderr."""
 
-    def __init__(self, file: Path, unit: str, *, as_json: bool, lists_faults: bool = True) -> None:
-        """`unit` is `row` or `line`. Unless `lists_faults` is true, `refuse` prints nothing."""
+    def __init__(self, file: Path, unit: str, *, as_json: bool, is_shared: bool = False) -> None:
+        """`unit` is `row` or `line`.
+
+        A shared report serves several readings of one file. It lists no validation errors, and
+        prints each note once.
+        """
         self.file = file
         self._unit = unit
         self.as_json = as_json
-        self._lists_faults = lists_faults
+        self._is_shared = is_shared
+        self._noted: set[str] = set()
 
     def note(self, text: str) -> None:
         """Print a human-readable line, with or without --json."""
+        if self._is_shared:
+            if text in self._noted:
+                return
+            self._noted.add(text)
         if self.as_json:
             sys.stderr.write(f"{printable(text)}\n")
         else:
@@ -107,7 +116,7 @@ class ImportReport:
     ) -> NoReturn:
         """List the first validation errors, or all of them, and raise CommandError."""
         shown = sorted(faults)[: None if lists_all else SHOWN_FAULTS]
-        for fault in shown if self._lists_faults else ():
+        for fault in () if self._is_shared else shown:
             if self.as_json:
                 write_json({"line": fault.line, "error": fault.detail, "exit_code": int(code)})
             elif len(faults) > 1:

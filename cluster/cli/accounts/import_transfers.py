@@ -70,10 +70,10 @@ def import_command(
                 tables = [open_table(stream, file.name, options)]
             readings: list[TransferImport] = []
             if len(tables) > 1:  # An undo needs only one valid reading.
-                quiet = ImportReport(file, "row", as_json=nodes.as_json, lists_faults=False)
+                shared = ImportReport(file, "row", as_json=nodes.as_json, is_shared=True)
                 for table in tables:
                     with suppress(CommandError, TableError):
-                        readings.append(TransferImport(table, scratch, request, quiet, options))
+                        readings.append(TransferImport(table, scratch, request, shared, options))
             readings = readings or [TransferImport(tables[0], scratch, request, report, options)]
         if request.undo:
             undo_import(nodes, request, report, partial(_find_imported, readings))

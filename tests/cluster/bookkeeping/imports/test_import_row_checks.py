@@ -427,6 +427,13 @@ def test_undo_prints_the_errors_of_no_omitted_reading(command, bank, file, monke
     assert [5] == [document["line"] for document in refused.documents if "line" in document]
 
 
+def test_undo_prints_a_note_of_several_readings_once(command, bank, file):
+    file.write_bytes(table("Text,Amount", "a,-5", "b,9", "c,-2").encode("cp932"))
+    line = f"import {file} --account {bank} --counter-account {bank}:other --encoding cp932"
+    command(f"{line} --skip-rows 3")
+    assert 1 == command(f"{line} --skip-rows 3 --undo --yes").stdout.count("skipped row 3")
+
+
 CARD = (
     "Text,Transaction amount,Transaction currency,Currency",
     *("a,-9.10,USD,CHF", "b,-1.50,CHF,CHF", "c,-2.20,CHF,EUR"),
