@@ -31,6 +31,7 @@ _DEFAULT_SEEDS: Final = f"{check.SIMULATED}/test_default_seeds.py"
 FAILED_SEEDS: Final = (
     f"{check.SIMULATED}/test_simulation.py::test_regression_seed_passes",
     f"{_DEFAULT_SEEDS}::test_a_leader_with_a_reduced_budget_may_expire_one_hold_per_block",
+    f"{_DEFAULT_SEEDS}::test_a_leader_with_a_reduced_budget_may_decide_one_retry_per_block",
 )
 
 

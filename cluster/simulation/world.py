@@ -158,6 +158,7 @@ class World:
             random.choice((WORK_PER_PUMP_US, 3 * READ_US, READ_US)),
         )
         self._books_limits, self._books_random = (cached, work_us), random
+        self._has_reduced_budget = work_us < WORK_PER_PUMP_US
         self._flush_us = LAGGING_FLUSH_US if has_accounts and not random.randrange(3) else FLUSH_US
         self._signatures_per_slice = scenario.stream("slices").choice((SIGNATURES_PER_SLICE, 4, 1))
         sites = self._make_machines()
@@ -377,9 +378,8 @@ class World:
         self._flush_us = FLUSH_US // 4  # the indexer writes a random part of the last blocks
         wanted = self.clients.chain_format
         # With a reduced budget, each hold can need its own slice, pause and block.
-        _, work_us = self._books_limits
         block_us = SLICE_US * TIME_PER_WORK + self.scenario.conditions.round_trip_us
-        per_hold_us = block_us if work_us < WORK_PER_PUMP_US else 0
+        per_hold_us = block_us if self._has_reduced_budget else 0
         backlog = 0
         while (overdue := watch.replay.overdue(due_us)) or watch.chain_format < wanted:
             backlog = max(backlog, len(overdue))
@@ -428,7 +428,13 @@ class World:
             ids = [transaction_id(offers[0][1]) for offers in clients.unresolved]
             return f"a retry has no outcome ({_name_ids(ids)})"
 
-        self._await(lambda: not clients.unresolved, failure)
+        def has_fewer_than(count: int) -> bool:
+            return len(clients.unresolved) < count
+
+        # A reduced budget can allow one retry per block, so each outcome restarts the wait.
+        while clients.unresolved:
+            count = len(clients.unresolved) if self._has_reduced_budget else 1
+            self._await(partial(has_fewer_than, count), failure)
 
     def _await_responses(self, machine: Machine) -> None:
         """Check that a node responds to every request, even if its client has stopped waiting."""

@@ -263,3 +263,10 @@ def test_a_leader_with_a_reduced_budget_may_expire_one_hold_per_block(monkeypatc
     )
     assert simulate(run).violation is None
     assert backlogs[0] > 250
+
+
+@pytest.mark.thorough
+def test_a_leader_with_a_reduced_budget_may_decide_one_retry_per_block():
+    """The 457 retries take 40 s with this seed's budget, and 9 s with the production budget."""
+    run = replace(from_seed(211_697_866), nodes=3, seconds=9.0, clients=2)
+    assert simulate(replace(run, profile="chaos", workload="mixed")).violation is None
