@@ -158,7 +158,7 @@ class World:
             random.choice((WORK_PER_PUMP_US, 3 * READ_US, READ_US)),
         )
         self._books_limits, self._books_random = (cached, work_us), random
-        self._has_reduced_budget = work_us < WORK_PER_PUMP_US
+        self._has_reduced_budget = has_accounts and work_us < WORK_PER_PUMP_US
         self._flush_us = LAGGING_FLUSH_US if has_accounts and not random.randrange(3) else FLUSH_US
         self._signatures_per_slice = scenario.stream("slices").choice((SIGNATURES_PER_SLICE, 4, 1))
         sites = self._make_machines()

@@ -2,6 +2,7 @@
 
 import re
 from dataclasses import replace
+from itertools import count
 
 import pytest
 
@@ -270,3 +271,26 @@ def test_a_leader_with_a_reduced_budget_may_decide_one_retry_per_block():
     """The 457 retries take 40 s with this seed's budget, and 9 s with the production budget."""
     run = replace(from_seed(211_697_866), nodes=3, seconds=9.0, clients=2)
     assert simulate(replace(run, profile="chaos", workload="mixed")).violation is None
+
+
+def test_a_reduced_budget_does_not_hide_a_stuck_retry():
+    world = World(from_seed(4), readable=False)
+    assert world._has_reduced_budget
+    violation = "a retry has no outcome"
+    with Defect(violation, (PLANTS[violation][1:],), violation).planted():
+        assert violation in simulate(world.scenario).violation
+
+
+def test_the_retries_of_plain_records_share_one_deadline(monkeypatch):
+    """This seed reduces the work budget, which only accounts use. Its retries end 3 s apart."""
+    retry_unresolved = World._retry_unresolved
+
+    def retry_slowly(world):
+        send, delays_us = world.clients.send_patiently, count(0, 3_000_000)
+        world.clients.send_patiently = lambda *given: world.queue.after(
+            next(delays_us), lambda: send(*given)
+        )
+        retry_unresolved(world)
+
+    monkeypatch.setattr(World, "_retry_unresolved", retry_slowly)
+    assert "a retry has no outcome" in (simulate(from_seed(2)).violation or "")
