@@ -30,13 +30,10 @@ class FormatVersionError(StorageError):
     """The store has an unsupported format version. The store is left unchanged."""
 
     def __init__(self, path: Path, *, found: str, expected: str) -> None:
+        text = f"{path}: has format version {found}, but this release reads {expected}"
         if found.isdecimal() and int(found) > int(expected):
-            advice = "a newer release wrote it, so use that release"
-        else:
-            advice = "start the node to migrate the store, if its version is supported"
-        super().__init__(
-            f"{path}: has format version {found}, but this release reads {expected}; {advice}"
-        )
+            text += "; a newer release wrote it, so use that release"
+        super().__init__(text)
         self.path = path
         self.found = found
         self.expected = expected

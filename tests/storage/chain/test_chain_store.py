@@ -107,14 +107,14 @@ def format_marker(version, _):
 def test_another_format_version_is_refused_in_one_line(stored, path):
     """The error states the directory, both versions and the remedy, and nothing is changed."""
     for version, advice in (
-        (5, "a newer release wrote it, so use that release"),
-        (0, "start the node to migrate the store, if its version is supported"),
+        (5, "; a newer release wrote it, so use that release"),
+        (0, ""),
     ):
         edit(path, "meta", b"format", partial(format_marker, version))
         content = (path / "data.mdb").read_bytes()
         with pytest.raises(FormatVersionError) as caught:
             open_store(path, genesis=stored[0])
-        told = f"{path}: has format version {version}, but this release reads 4; {advice}"
+        told = f"{path}: has format version {version}, but this release reads 4{advice}"
         assert told == str(caught.value)
         assert content == (path / "data.mdb").read_bytes()
 

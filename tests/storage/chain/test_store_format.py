@@ -1,16 +1,21 @@
 """The store's format version follows the chain's last format switch, on every write path."""
 
 from contextlib import closing
+from hashlib import sha256
 
+import msgspec
 import pytest
 
 from bitnexus.cluster.offline.chain_builder import ChainBuilder, ChainEnd
 from bitnexus.consensus.block import tip_after
 from bitnexus.consensus.membership.changes import Change, ChangeKind, change_transaction
 from bitnexus.consensus.membership.history import Roster
-from bitnexus.storage.chain.salvage import Salvage
+from bitnexus.storage.chain.rows import LAYOUT
+from bitnexus.storage.chain.salvage import Salvage, check_pages
+from bitnexus.storage.chain.write_marker import WRITE_MARKER_KEY
+from bitnexus.storage.errors import FormatVersionError
 from tests.storage.builders import RESERVE_BYTES
-from tests.storage.chain_folder import MIB, append, open_store, rows_of
+from tests.storage.chain_folder import MIB, append, edit, open_store, rows_of
 
 
 def format_of(path):
@@ -97,3 +102,17 @@ def test_a_restored_store_has_the_format_of_its_chain(path, author, version):
         builder.finish()
 
     assert b"chain/%d" % version == format_of(path)
+
+
+def test_newer_chain_is_refused_before_its_rows_are_checked(path, author):
+    """Pages are checked first, and a newer write marker may have more fields."""
+
+    def lengthen(raw):
+        value = msgspec.msgpack.encode([*msgspec.msgpack.decode(raw[32:]), "new"])
+        return sha256(value).digest() + value
+
+    save(path, author, *author.blocks(1))
+    edit(path, "meta", WRITE_MARKER_KEY, lengthen)
+    edit(path, "meta", b"format", lambda _: f"chain/{LAYOUT.newest_version + 1}".encode())
+    with pytest.raises(FormatVersionError, match="a newer release wrote it"):
+        check_pages(path, everything=False)
