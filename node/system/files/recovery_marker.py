@@ -6,6 +6,7 @@ pending (`node.recovery.takeover`).
 
 from __future__ import annotations
 
+from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -37,6 +38,8 @@ class _File(msgspec.Struct, frozen=True, omit_defaults=True):
     copies: tuple[str, ...]
     checks_members: bool = False
     active_copies: tuple[str, ...] | None = None
+    checksum: str = ""
+    """The SHA-256 of the other fields. Releases up to 0.12.0 omit it."""
 
 
 def save_marker(data_dir: Path, marker: Marker) -> None:
@@ -45,20 +48,28 @@ def save_marker(data_dir: Path, marker: Marker) -> None:
         file = _File(marker.index, (), active_copies=marker.copies)
     else:
         file = _File(marker.index, marker.copies, marker.checks_members)
+    file = msgspec.structs.replace(file, checksum=_checksum(file))
     write_atomically(data_dir / MARKER_FILE, msgspec.json.encode(file).decode() + "\n")
 
 
 def load_marker(data_dir: Path, recovery_index: int) -> Marker:
-    """Return a recovery's marker. It is active if missing, and accepts no loss if unreadable."""
+    """Return a recovery's marker. It is active if missing, and accepts no loss if damaged."""
     missing = Marker(recovery_index, (), is_active=True)
+    damaged = _File(recovery_index, COPY_SETTINGS, checks_members=True)
     try:
         file = msgspec.json.decode((data_dir / MARKER_FILE).read_bytes(), type=_File)
     except FileNotFoundError:
         return missing
     except (OSError, ValueError):
-        file = _File(recovery_index, COPY_SETTINGS, checks_members=True)
+        file = damaged
+    if file.checksum not in {"", _checksum(file)}:
+        file = damaged
     if not recovery_index or file.index != recovery_index:
         return missing
     if file.active_copies is not None:
         return Marker(file.index, file.active_copies, is_active=True)
     return Marker(file.index, file.copies, file.checks_members)
+
+
+def _checksum(file: _File) -> str:
+    return sha256(msgspec.json.encode(msgspec.structs.replace(file, checksum=""))).hexdigest()
