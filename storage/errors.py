@@ -6,7 +6,7 @@ a truncation of committed blocks) raises AssertionError instead and must not be 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from bitnexus.consensus.errors import PicklableError
 
@@ -67,6 +67,23 @@ class DamagedBlockError(StorageError):
         super().__init__(f"block {index} is damaged on disk: {what}")
         self.index = index
         self.what = what
+
+
+class ChainDamage(NamedTuple):
+    """Damage that a read of the chain has found, in a form that another process can send."""
+
+    block: int | None
+    """The index of the damaged block, or None if the store must be rebuilt."""
+    what: str
+
+    @classmethod
+    def of(cls, error: BaseException, chain_dir: Path) -> ChainDamage | None:
+        """Return the damage that `error` reports, or None if it does not concern the chain."""
+        if isinstance(error, DamagedBlockError):
+            return cls(error.index, error.what)
+        if isinstance(error, DamagedStoreError) and error.path == chain_dir:
+            return cls(None, error.what)
+        return None
 
 
 class BlockNotFoundError(StorageError, LookupError):

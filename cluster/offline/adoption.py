@@ -43,7 +43,7 @@ from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
 from bitnexus.node.system.files.saved_alarms import load_alarms
 from bitnexus.node.system.files.staged import write_atomically
-from bitnexus.storage.chain.salvage import check_pages
+from bitnexus.storage.chain.last_write import check_pages
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedStoreError, IndexMismatchError, IndexUnusableError
 from bitnexus.storage.index.account_snapshot import SNAPSHOT_FILE, remove_snapshot

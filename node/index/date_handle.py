@@ -23,7 +23,7 @@ from bitnexus.node.index.date_messages import Advance, Response
 from bitnexus.node.system.aio.child_process import ChildProcess
 from bitnexus.node.system.aio.futures import Waiters, resolver
 from bitnexus.node.system.log import get_logger
-from bitnexus.storage.errors import DamagedBlockError, StorageError
+from bitnexus.storage.errors import ChainDamage, StorageError
 from bitnexus.storage.index.store import remove_index
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class DateIndexer:
     """The node's handle to its date index process."""
 
     def __init__(
-        self, data_dir: Path, replica: Replica, *, on_damage: Callable[[DamagedBlockError], None]
+        self, data_dir: Path, replica: Replica, *, on_damage: Callable[[ChainDamage], None]
     ) -> None:
         self._data_dir, self._replica, self._on_damage = data_dir, replica, on_damage
         self._is_needed = self._needs_index()
@@ -163,8 +163,8 @@ class DateIndexer:
             if self._state.saved_index < target:
                 state = await self._call(Advance(target))
                 self._problem = state.wait_reason
-                if state.damaged_block is not None:
-                    self._on_damage(DamagedBlockError(*state.damaged_block))
+                if state.damage is not None:
+                    self._on_damage(state.damage)
             if is_reached := self._state.last_index >= target:
                 self._wait_ends_s = math.inf
             self._progress.release()

@@ -10,6 +10,7 @@ import msgspec
 
 from bitnexus.storage.dates.incoming import HoldKey
 from bitnexus.storage.dates.tree import Key
+from bitnexus.storage.errors import ChainDamage
 from bitnexus.storage.index.recent import Place
 
 
@@ -99,5 +100,5 @@ class Response(msgspec.Struct):
     saved_index: int = 0
     records_read: int = 0
     wait_reason: str = ""
-    damaged_block: tuple[int, str] | None = None
+    damage: ChainDamage | None = None
     result: msgspec.Raw = msgspec.Raw(b"null")

@@ -40,7 +40,6 @@ from bitnexus.node.system.children import Inbox, send_to_parent
 from bitnexus.node.system.files.saved_alarms import save_alarm
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import (
-    DamagedStoreError,
     IndexMismatchError,
     IndexUnusableError,
     NoSpaceError,
@@ -48,6 +47,7 @@ from bitnexus.storage.errors import (
     StorageFailedError,
 )
 from bitnexus.storage.index.store import IndexStore, remove_index
+from bitnexus.storage.lmdb.environment import shows_damage
 from bitnexus.storage.sorted_runs.runs import DEFAULT_FILTER_BYTES
 
 if TYPE_CHECKING:
@@ -76,9 +76,10 @@ def main(data_dir: Path, reserve_bytes: int, filter_bytes: int, pace: ScrubPace 
         return 0  # the node has closed the connection, or has exited
     except StorageError as error:
         _print_error(str(error))
-        is_damaged = isinstance(error, DamagedStoreError) and error.path == index_dir
-        if is_damaged or isinstance(error, IndexMismatchError | IndexUnusableError):
+        is_unusable = isinstance(error, IndexMismatchError | IndexUnusableError)
+        if is_unusable or shows_damage(error, index_dir):
             remove_index(index_dir)  # the index is rebuilt at the next start
+            return _FAILED
         is_of_disk = isinstance(error, StorageFailedError | NoSpaceError)
         return DISK_FAILED if is_of_disk else _FAILED
     return 0

@@ -17,7 +17,7 @@ from bitnexus.node.index.batches import find_doubled
 from bitnexus.storage.chain.sealers import is_signed
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import (
-    DamagedBlockError,
+    ChainDamage,
     DamagedStoreError,
     IndexMismatchError,
     StorageError,
@@ -41,8 +41,8 @@ class RangeReport(NamedTuple):
     """The result of auditing the blocks before `next_index`."""
 
     next_index: int
-    damaged: Sequence[tuple[int, str]] = ()
-    """The index and the defect of each block that another copy can repair."""
+    damaged: Sequence[ChainDamage] = ()
+    """The damage that other copies can repair."""
     violation: str = ""
     """A rule that the chain breaks, which no copy can repair."""
     index_damage: str = ""
@@ -72,16 +72,18 @@ def audit_range(chain_dir: Path, index_dir: Path, secret: bytes, wanted: range) 
                 return RangeReport(wanted.start, index_damage=str(violation))
             if violation:
                 return RangeReport(wanted.start, violation=str(violation))
-    except DamagedBlockError as error:
-        return RangeReport(wanted.start, [(error.index, error.what)])
     except StorageError as error:
+        if damage := ChainDamage.of(error, chain_dir):
+            return RangeReport(wanted.start, [damage])
         if isinstance(error, IndexMismatchError) or (
             isinstance(error, DamagedStoreError) and error.path == index_dir
         ):
             return RangeReport(wanted.start, index_damage=error.what)
         return RangeReport(wanted.start, error=str(error))
     unsigned = [
-        (one.index, "it is not signed by its sealer") for one in blocks if not is_signed(one)
+        ChainDamage(one.index, "it is not signed by its sealer")
+        for one in blocks
+        if not is_signed(one)
     ]
     return RangeReport(wanted.start + len(blocks), unsigned)
 

@@ -71,7 +71,7 @@ class ChainReads:
             by_index[one.place.index].append(one)
         for index in sorted(by_index):
             asked = by_index[index]
-            work = loop.run_in_executor(self._reader, self._read_block, loop, index, asked)
+            work = loop.run_in_executor(self._reader, self._read_block, index, asked)
             work.add_done_callback(partial(self._on_read_block, asked))
 
     def reread(self, index: int, on_sound: Callable[[Block], None]) -> None:
@@ -95,16 +95,13 @@ class ChainReads:
         if error is not None:
             self._on_failure(error)
 
-    def _read_block(
-        self, loop: asyncio.AbstractEventLoop, index: int, asked: Sequence[RecordedRetry]
-    ) -> _Read:
+    def _read_block(self, index: int, asked: Sequence[RecordedRetry]) -> _Read:
         """Read a block, but skip it if all its callers gave up, so that a backlog can clear."""
         if all(one.submission.is_done for one in asked):
             return None, {}
         try:
             block = self._chain.block(index)
-        except DamagedBlockError as error:
-            self._damaged_in_thread(loop, error)
+        except DamagedBlockError:
             return None, {}
         except BlockNotFoundError as error:
             raise IndexMismatchError(str(error)) from error

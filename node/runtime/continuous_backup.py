@@ -20,6 +20,7 @@ from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.protocol.outcomes import BackupStatus
 from bitnexus.node.recovery.repository.messages import (
     Checked,
+    Damaged,
     Diverges,
     Reached,
     Report,
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 
     from bitnexus.node.config import NodeConfig
     from bitnexus.node.recovery.repository.divergence import Divergence
+    from bitnexus.storage.errors import ChainDamage
 
 POLL_S: Final = 1.0
 RETRY_S: Final = 30.0
@@ -63,6 +65,7 @@ class ContinuousBackup:
         *,
         is_leader: Callable[[], bool],
         applied_index: Callable[[], int],
+        on_damage: Callable[[ChainDamage], object],
         clock_s: Callable[[], float] = time.monotonic,
         wall_s: Callable[[], float] = time.time,
     ) -> None:
@@ -71,6 +74,7 @@ class ContinuousBackup:
         self._config = config
         self._is_leader = is_leader
         self._applied_index = applied_index
+        self._on_damage = on_damage
         self._clock_s = clock_s
         self._wall_s = wall_s
         self.was_read = asyncio.Event()
@@ -260,6 +264,8 @@ class ContinuousBackup:
                 self._note_comparison(divergence)
             case Checked():
                 self._note_check(report)
+            case Damaged(damage):
+                self._on_damage(damage)
 
     def _note_comparison(self, divergence: Divergence | None, *, has_end: bool = False) -> None:
         """Record the first result of a run."""

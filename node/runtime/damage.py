@@ -2,9 +2,9 @@
 
 A damaged block is quarantined and fetched from other members (`node.member.block_repair`), or from
 PostgreSQL and the backup repository if no member has it. Every copy is verified by its hash.
-Damaged derived rows are rewritten. A damaged index stops the node, which then restarts and rebuilds
-it. A chain that violates a consensus rule raises the CORRUPT alarm, because no member has a better
-copy. All writes go through the loop's writer thread.
+Damaged derived rows are rewritten. A damaged index or LMDB page stops the node, which then restarts
+and rebuilds the store. A chain that violates a consensus rule raises the CORRUPT alarm, because no
+member has a better copy. All writes go through the loop's writer thread.
 """
 
 from __future__ import annotations
@@ -18,7 +18,12 @@ from bitnexus.node.recovery.startup_repair.from_copies import copy_names, read_c
 from bitnexus.node.system.aio.futures import uninterrupted
 from bitnexus.node.system.files.damaged_blocks import MAX_BLOCKS, save_damaged
 from bitnexus.node.system.log import get_logger
-from bitnexus.storage.errors import ChainInvariantError, IndexMismatchError
+from bitnexus.storage.errors import (
+    ChainInvariantError,
+    DamagedBlockError,
+    DamagedStoreError,
+    IndexMismatchError,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -29,7 +34,7 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.loop import MemberLoop
     from bitnexus.storage.chain.derived import Row
     from bitnexus.storage.chain.store import ChainStore
-    from bitnexus.storage.errors import DamagedBlockError
+    from bitnexus.storage.errors import ChainDamage
 
 ARCHIVE_PAUSE_S: Final = 1.0
 """How often to check for damaged blocks that must be fetched from the copies."""
@@ -43,13 +48,14 @@ class DamageHandler:
     """Routes each report of damage in the node's files to the matching repair."""
 
     def __init__(
-        self, chain: ChainStore, *, config: NodeConfig, on_index: Callable[[BaseException], None]
+        self, chain: ChainStore, *, config: NodeConfig, on_fatal: Callable[[BaseException], None]
     ) -> None:
-        """`config` locates the optional copies. `on_index` is called on index damage."""
+        """`config` locates the optional copies. `on_fatal` is called if a store needs a rebuild."""
         self.rows_repaired = 0
         self._chain = chain
         self._config = config
-        self._on_index = on_index
+        self._on_fatal = on_fatal
+        self._is_closed = False
         self._early: set[int] = set()
         self._mistaken: ChainInvariantError | None = None
         self._loop: MemberLoop | None = None
@@ -68,10 +74,26 @@ class DamageHandler:
         early, self._early = self._early, set()
         return early
 
+    def report(self, damage: ChainDamage) -> None:
+        """Handle damage that a read of the chain has found, in this process or in a child."""
+        if self._is_closed:
+            return
+        try:
+            if damage.block is None:
+                self._on_fatal(DamagedStoreError(self._chain.path, damage.what))
+            else:
+                self.fault(DamagedBlockError(damage.block, damage.what))
+        except DamagedStoreError as error:  # the lookup of the block's hash has failed too
+            self._on_fatal(error)
+
+    def close(self) -> None:
+        """Ignore the reports that are still queued. Call this before closing the chain."""
+        self._is_closed = True
+
     def fault(self, error: DamagedBlockError | IndexMismatchError | ChainInvariantError) -> None:
         """Handle a damaged block, a damaged index or a chain that violates a consensus rule."""
         if isinstance(error, IndexMismatchError):
-            self._on_index(error)
+            self._on_fatal(error)
         elif isinstance(error, ChainInvariantError):
             self._mistaken = error
             if self._loop is not None:

@@ -20,7 +20,7 @@ from bitnexus.node.runtime.job_meter import JobMeter
 from bitnexus.node.system.aio.futures import uninterrupted
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
 from bitnexus.node.system.log import get_logger
-from bitnexus.storage.errors import ChainInvariantError, DamagedBlockError, IndexMismatchError
+from bitnexus.storage.errors import ChainInvariantError, IndexMismatchError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -116,8 +116,8 @@ class DeferredAudit:
         _log.info("audit_completed", through=self.pending.stop - 1)
 
     def _handle_findings(self, report: RangeReport) -> None:
-        for index, what in report.damaged:
-            self._repairs.fault(DamagedBlockError(index, what))
+        for damage in report.damaged:
+            self._repairs.report(damage)
         if report.violation:
             detail = f"the deferred verification failed: {report.violation}"
             self._repairs.fault(ChainInvariantError(detail))

@@ -11,8 +11,6 @@ from bitnexus.node.runtime.monitors.clock_alarm import clock_alarm
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.members import Member
     from bitnexus.consensus.raft import Raft
@@ -158,15 +156,10 @@ class AppliedBlocks:
         applied: Applied,
         chain: Chain,
         *,
-        on_damage: Callable[[DamagedBlockError], None] = lambda _error: None,
         timeout_s: float | None = None,
     ) -> None:
-        """`on_damage` is called for each damaged block that a read finds.
-
-        `timeout_s` limits `wait_committed`, so that an idle checkpointer still checks its database.
-        """
+        """`timeout_s` limits `wait_committed`, so an idle checkpointer still checks its copy."""
         self._timeout_s = timeout_s
-        self._on_damage = on_damage
         self._applied = applied
         self._chain = chain
 
@@ -207,7 +200,6 @@ class AppliedBlocks:
                     read, first, max_blocks=beyond - first, max_bytes=max_bytes
                 )
             except DamagedBlockError as error:
-                self._on_damage(error)
                 if not first < error.index < beyond:
                     raise
                 beyond = error.index  # return the intact blocks before the damaged block

@@ -69,7 +69,7 @@ class MemoryNode(Node):
         approvals = _NoApprovals(chain, replica, signing_key=key, data_dir=Path(), send=_drop)
         self.loop = MemoryLoop(replica, chain, index)
         self._services = Services(chain, replica, self.loop, queries)
-        self._proofs = Proofs(self, self._services, approvals, key, send=_drop, on_damage=_raise)
+        self._proofs = Proofs(self, self._services, approvals, key, send=_drop)
         self._watch = MemberMonitor(replica, own_report=self._report, connected=tuple, send=_drop)
         self.cluster_id, self.is_running = chain.cluster_id, True
         self.loop.run()  # wins the election

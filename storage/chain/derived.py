@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from bitnexus.consensus.merkle import CompactRange, leaf_hash
 from bitnexus.storage.chain.history import completed_by
 from bitnexus.storage.chain.rows import NODE, NUMBER
+from bitnexus.storage.lmdb.page_check import check_overwrite
+from bitnexus.storage.lmdb.pages import PageFile
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -67,8 +69,12 @@ class Derived:
         return self._environment.read(work)
 
     def repair(self, rows: Iterable[Row]) -> None:
-        """Write corrected rows in one transaction. Raises NoSpaceError or StorageFailedError."""
+        """Write corrected rows in one transaction.
+
+        Raises NoSpaceError, StorageFailedError, or DamagedStoreError if their pages are damaged.
+        """
         put = tuple(rows)
+        check_overwrite(PageFile(self._environment.path), put)
 
         def work(txn: Transaction) -> None:
             for row in put:

@@ -6,7 +6,8 @@ These rows of the "meta" database are verified on every read:
     "hard-state"  SHA-256 of what follows || msgpack HardState
     "changes"     SHA-256 of what follows || u64 index of each membership-change block
 
-`storage.chain.write_marker` keeps a second copy of the last two rows.
+A row can also be missing or stale, and so can the last header. These rows are therefore compared
+with `storage.chain.write_marker`, which records the same state in a single row.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.consensus.ready import HardState
-from bitnexus.storage.chain.write_marker import WRITE_MARKER_KEY, decode_write_marker
+from bitnexus.storage.chain.write_marker import WriteMarker, newest_write_marker
 from bitnexus.storage.errors import DamagedStoreError
 from bitnexus.storage.lmdb.environment import META
 
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from bitnexus.storage.lmdb.environment import Databases, Environment, Transaction
 
 CLUSTER_KEY: Final = b"cluster"
+RESTORED_KEY: Final = b"restored"
 _HARD_STATE_KEY: Final = b"hard-state"
 _CHANGES_KEY: Final = b"changes"
 _INDEX: Final = Struct(">Q")
@@ -49,39 +51,68 @@ def put_changes(txn: Transaction, databases: Databases, indexes: Sequence[int]) 
 
 def read_cluster_id(environment: Environment) -> bytes:
     """Return the hash of the genesis block. Raises DamagedStoreError if it is missing."""
-    cluster_id = _read(environment, CLUSTER_KEY)
+    meta = environment.databases[META]
+    cluster_id = environment.read(lambda txn: txn.get(CLUSTER_KEY, db=meta))
     if cluster_id is None:
         raise DamagedStoreError(environment.path, "its cluster id is missing")
     return cluster_id
 
 
-def read_hard_state(environment: Environment) -> HardState:
-    """Return the last saved hard state. Raises DamagedStoreError if it is corrupt."""
-    value = _without_digest(_read(environment, _HARD_STATE_KEY) or b"")
+def read_durable_state(environment: Environment, txn: Transaction) -> WriteMarker:
+    """Return the state after the last write. Raises DamagedStoreError if any row disagrees.
+
+    A store that has not been written since its creation has no marker. Its state then has no owner
+    and an empty `last_hash`. The caller must compare `last_hash` with the last header.
+    """
+    databases = environment.databases
+    marker = newest_write_marker(
+        lambda name, key: txn.get(key, db=None if name is None else databases[name])
+    )
+    rows = WriteMarker(
+        transaction=txn.id(),
+        hard_state=_read_hard_state(environment, txn),
+        last_index=_read_last_key(environment, txn, "headers"),
+        last_hash=b"" if marker is None else marker.last_hash,
+        changes=_read_changes(environment, txn),
+        is_restored=txn.get(RESTORED_KEY, db=databases[META]) is not None,
+        owner=None if marker is None else marker.owner,
+    )
+    if marker is not None and not marker.has_state_of(rows):
+        what = (
+            f"its rows do not match its last write, which saved term {marker.hard_state.term}, "
+            f"block {marker.last_index} and {len(marker.changes)} membership changes"
+        )
+        raise DamagedStoreError(environment.path, what)
+    if _read_last_key(environment, txn, "bodies") > rows.last_index:
+        raise DamagedStoreError(environment.path, "it has a body beyond its last block")
+    return rows
+
+
+def _read_hard_state(environment: Environment, txn: Transaction) -> HardState:
+    value = _without_digest(txn.get(_HARD_STATE_KEY, db=environment.databases[META]) or b"")
     if value is None:
         raise DamagedStoreError(environment.path, "its hard state fails its checksum")
     return _HARD_STATE_DECODER.decode(value)
 
 
-def read_changes(environment: Environment) -> list[int]:
-    """Return the indexes of the membership-change blocks. Raises DamagedStoreError."""
-    raw = _read(environment, _CHANGES_KEY)
+def _read_changes(environment: Environment, txn: Transaction) -> tuple[int, ...]:
+    raw = txn.get(_CHANGES_KEY, db=environment.databases[META])
     if raw is None:
-        return []
+        return ()
     value = _without_digest(raw)
     if value is None:
         what = "its list of membership changes fails its checksum"
         raise DamagedStoreError(environment.path, what)
-    return [index for (index,) in _INDEX.iter_unpack(value)]
+    return tuple(index for (index,) in _INDEX.iter_unpack(value))
 
 
-def read_owner(environment: Environment) -> bytes | None:
-    """Return the public key of the member that owns this store.
-
-    Return None if no owner is recorded, because no node or only an older release has run on it.
-    """
-    marker = decode_write_marker(_read(environment, WRITE_MARKER_KEY) or b"")
-    return None if marker is None else marker.owner
+def _read_last_key(environment: Environment, txn: Transaction, database: str) -> int:
+    with txn.cursor(environment.databases[database]) as cursor:
+        if not cursor.last():
+            raise DamagedStoreError(environment.path, "it has no blocks")
+        if len(key := cursor.key()) != _INDEX.size:
+            raise DamagedStoreError(environment.path, "its last block has an invalid key")
+        return int.from_bytes(key, "big")
 
 
 def _with_digest(value: bytes) -> bytes:
@@ -92,8 +123,3 @@ def _without_digest(raw: bytes) -> bytes | None:
     """Strip the leading digest and return the value, or None if the digest does not match."""
     digest, value = raw[:_DIGEST_BYTES], raw[_DIGEST_BYTES:]
     return value if sha256(value).digest() == digest else None
-
-
-def _read(environment: Environment, key: bytes) -> bytes | None:
-    meta = environment.databases[META]
-    return environment.read(lambda txn: txn.get(key, db=meta))

@@ -21,6 +21,7 @@ from hashlib import sha256
 from struct import Struct
 from typing import TYPE_CHECKING, Final, Self
 
+import lmdb
 import msgspec
 
 from bitnexus.consensus.block import (
@@ -37,7 +38,7 @@ from bitnexus.consensus.leaves import root_of_block
 from bitnexus.consensus.merkle import CompactRange, leaf_hash
 from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.contract import StoredHeader
-from bitnexus.storage.chain.hard_state import CLUSTER_KEY, put_hard_state
+from bitnexus.storage.chain.hard_state import CLUSTER_KEY, RESTORED_KEY, put_hard_state
 from bitnexus.storage.chain.history import extend
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.keyed_sums import KEY_BYTES, SUM_BYTES, keyed_sum
@@ -57,7 +58,6 @@ LAYOUT: Final = Layout(
     later_versions=tuple(range(FORMAT_VERSION + 1, MAX_CHAIN_FORMAT + 1)),
     remap_from_bytes=64 << 20,  # few blocks are read twice
 )
-RESTORED_KEY: Final = b"restored"
 NUMBER: Final = Struct(">Q")
 NODE: Final = Struct(">BQ")
 
@@ -182,7 +182,8 @@ def append_blocks(
     for name, values in (("headers", headers), ("bodies", bodies)):
         with txn.cursor(databases[name]) as cursor:
             _, added = cursor.putmulti(zip(keys, values, strict=True), append=True)
-        assert added == len(blocks), "no row is stored beyond the tip"
+        if added != len(blocks):
+            raise lmdb.CorruptedError(f"{name} has a row beyond the last block")
     term, history = (-1, CompactRange.EMPTY) if parent is None else (parent.term, parent.history)
     for key, block in zip(keys, blocks, strict=True):
         if block.header.version != FORMAT_VERSION:

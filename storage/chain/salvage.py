@@ -1,8 +1,7 @@
-"""Detects damaged pages in a chain store before LMDB maps it, and rebuilds the store.
+"""Rebuilds a damaged chain store from its valid rows.
 
 LMDB pages have no checksums, and a damaged page can crash LMDB, so this module reads the file
-through `storage.lmdb.pages`. Before a store is opened, its meta pages are compared, and optionally
-all pages are walked.
+through `storage.lmdb.pages`.
 
 To salvage a damaged store, every page is scanned for valid rows. Blocks are selected by hash,
 backwards from the last block in the write marker, so a stale row is never mistaken for a current
@@ -25,13 +24,12 @@ import msgspec
 from bitnexus.consensus.block import FORMAT_VERSION, tip_after
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.merkle import leaf_hash
-from bitnexus.storage.chain.hard_state import put_changes, put_hard_state
+from bitnexus.storage.chain.hard_state import RESTORED_KEY, put_changes, put_hard_state
 from bitnexus.storage.chain.history import completed_by
 from bitnexus.storage.chain.rows import (
     LAYOUT,
     NODE,
     NUMBER,
-    RESTORED_KEY,
     StoredParts,
     create_chain,
     header_record,
@@ -42,6 +40,7 @@ from bitnexus.storage.chain.rows import (
 from bitnexus.storage.chain.sealers import is_signed
 from bitnexus.storage.chain.write_marker import (
     WRITE_MARKER_KEY,
+    WRITE_MARKER_ROWS,
     WriteMarker,
     decode_write_marker,
     put_write_marker,
@@ -49,15 +48,12 @@ from bitnexus.storage.chain.write_marker import (
 from bitnexus.storage.errors import (
     DamagedBlockError,
     DamagedStoreError,
-    FormatVersionError,
     StorageError,
 )
 from bitnexus.storage.lmdb.environment import (
-    FORMAT_KEY,
     META,
     Environment,
     sync_directory,
-    verify_pages,
 )
 from bitnexus.storage.lmdb.free_space import check_free
 from bitnexus.storage.lmdb.pages import LEAF, PageFile
@@ -114,28 +110,6 @@ class _Places:
         """Return the locations of all rows with this key."""
         stored = [] if self._stored is None else self._stored.numbers_of(key)
         return stored + self._latest.get(key, [])
-
-
-def check_pages(path: Path, *, everything: bool) -> None:
-    """Check the meta pages (all pages if `everything` is set) before LMDB maps the file.
-
-    Raises DamagedStoreError, FormatVersionError or StorageFailedError.
-    """
-    pages = PageFile(path)
-    metas = [pages.meta(0), pages.meta(1)]
-    for meta in filter(None, metas):
-        _refuse_newer(path, pages, meta)
-    if None in metas:
-        raise DamagedStoreError(path, f"its meta page {metas.index(None)} is invalid")
-    newer = max((meta for meta in metas if meta), key=lambda meta: meta.transaction)
-    older = min((meta for meta in metas if meta), key=lambda meta: meta.transaction)
-    if newer.transaction - older.transaction > 1:
-        raise DamagedStoreError(path, "its meta pages are not from consecutive writes")
-    last, before = _write_marker_of(pages, newer), _write_marker_of(pages, older)
-    if before is not None and (last is None or before.transaction > last.transaction):
-        raise DamagedStoreError(path, "its newer meta page does not point at the last write")
-    if everything:
-        verify_pages(path)
 
 
 class Salvage:
@@ -237,8 +211,7 @@ class Salvage:
 
     def has_another(self, index: int) -> bool:
         """Return True if the file has a well-formed header at `index` from a different chain."""
-        metas = [meta for meta in map(self._pages.meta, (0, 1)) if meta]
-        roots = [meta.root for meta in sorted(metas, key=lambda meta: meta.transaction)]
+        roots = [meta.root for meta in self._pages.metas()]
         raw = self._pages.find(roots[-1], (b"headers", NUMBER.pack(index))) if roots else None
         try:
             return verified_header(index, raw or b"").hash != self._header_at(index).hash
@@ -303,7 +276,8 @@ class Salvage:
             marker = msgspec.structs.replace(self.marker, transaction=txn.id())
             put_write_marker(txn, databases, marker)
 
-        environment.write(put_durable_state, needed_bytes=0, may_use_reserve=True)
+        for _ in range(2):  # both meta pages must lead to a marker, because the disk may lose one
+            environment.write(put_durable_state, needed_bytes=0, may_use_reserve=True)
         return lost
 
     def _batches(self) -> Iterator[list[_Rows]]:
@@ -363,11 +337,12 @@ class Salvage:
     def _scan(self) -> WriteMarker:
         """Index all candidate header and body rows, and return the last write's marker."""
         markers: list[WriteMarker] = []
+        marker_keys = {key for _, key in WRITE_MARKER_ROWS}
         for page in range(self._pages.count):
             if self._pages.flags(page) != LEAF:
                 continue
             for position, item in enumerate(self._pages.items(page)):
-                if item.key == WRITE_MARKER_KEY:
+                if item.key in marker_keys:
                     marker = decode_write_marker(self._pages.value(item))
                     markers += [] if marker is None else [marker]
                 elif len(item.key) == NUMBER.size:
@@ -380,17 +355,20 @@ class Salvage:
         The two meta pages belong to the last two writes. If one meta page is invalid or has an
         impossible transaction id, the other belongs to either of those writes. If both are valid, a
         newer marker may come from an interrupted write and counts only if its last block exists.
-        Damage to both the newer meta page and the last marker's page looks like a single fault, and
-        the previous marker is then wrongly accepted.
+        Damage to the newer meta page and to all copies of the last marker looks like a single
+        fault, and the previous marker is then wrongly accepted.
         """
-        metas = [meta for meta in map(self._pages.meta, (0, 1)) if meta]
+        metas = self._pages.metas()
         in_use = [_write_marker_of(self._pages, meta) for meta in metas]
         # Prefer the marker's transaction id, because a meta page has no checksum.
         written = [
             meta.transaction if marker is None else marker.transaction
             for meta, marker in zip(metas, in_use, strict=True)
         ]
-        in_a_row = len(written) > 1 and max(written) - min(written) <= 1
+        committed = [meta.transaction for meta in metas]
+        if not _are_in_a_row(written) and _are_in_a_row(committed):
+            written = committed  # a meta page leads to a stale marker
+        in_a_row = _are_in_a_row(written)
         # For equal ids, the marker reachable from a meta page wins. The other write was
         # interrupted.
         found = [marker for marker in in_use if marker] + list(markers)
@@ -455,12 +433,8 @@ def finish_rebuild(path: Path) -> None:
         sync_directory(path.parent)
 
 
-def _refuse_newer(path: Path, pages: PageFile, meta: Meta) -> None:
-    """Raise FormatVersionError for a newer format, whose rows this release cannot validate."""
-    form = pages.find(meta.root, (META.encode(), FORMAT_KEY)) or b""
-    version = form.decode("ascii", "replace").partition("/")[2]
-    if version.isdecimal() and int(version) > LAYOUT.newest_version:
-        raise FormatVersionError(path, found=version, expected=str(LAYOUT.newest_version))
+def _are_in_a_row(transactions: Sequence[int]) -> bool:
+    return len(transactions) > 1 and max(transactions) - min(transactions) <= 1
 
 
 def _key_of(index: int) -> bytes:

@@ -5,6 +5,9 @@ pages are damaged, the member must recover both with certainty or never vote aga
 therefore stores them in one checksummed row, with the membership-change indexes, the transaction id
 and the member's key. The id identifies the latest marker in a raw file scan.
 
+The row is stored twice, in the main database and in "meta". Every write changes both pages anyway,
+and the loss of either page leaves the other copy.
+
 A write that crashes before its meta page is written also leaves a marker, and LMDB reuses its
 transaction id. The first save after opening a store is therefore preceded by a write that changes
 only this row. Recovery may find either of the two markers with that id, and neither loses
@@ -24,9 +27,16 @@ from bitnexus.consensus.ready import HardState
 from bitnexus.storage.lmdb.environment import META
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from bitnexus.storage.lmdb.environment import Databases, Transaction
 
 WRITE_MARKER_KEY: Final = b"marker"
+WRITE_MARKER_ROWS: Final = ((None, WRITE_MARKER_KEY), (META, WRITE_MARKER_KEY), (META, b"witness"))
+"""The sub-database and key of each copy.
+
+Releases up to 0.12.0 write only the second row, and 0.1.0 only the third, so a copy can be stale.
+"""
 _DIGEST_BYTES: Final = 32
 _ENCODER: Final = msgspec.msgpack.Encoder()
 
@@ -44,17 +54,32 @@ class WriteMarker(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_f
     owner: bytes | None = None
     """Public key of the member that owns the store, or None if no node has claimed it."""
 
+    def has_state_of(self, other: WriteMarker) -> bool:
+        """Return True if both markers record the same state."""
+        return msgspec.structs.replace(self, transaction=other.transaction) == other
+
 
 _DECODER: Final = msgspec.msgpack.Decoder(WriteMarker)
 
 
 def put_write_marker(txn: Transaction, databases: Databases, marker: WriteMarker) -> None:
-    """Write the marker row. `marker.transaction` must be the id of `txn`."""
+    """Write both marker rows. `marker.transaction` must be the id of `txn`."""
     value = _ENCODER.encode(marker)
-    txn.put(WRITE_MARKER_KEY, sha256(value).digest() + value, db=databases[META])
+    row = sha256(value).digest() + value
+    txn.put(WRITE_MARKER_KEY, row)
+    txn.put(WRITE_MARKER_KEY, row, db=databases[META])
+
+
+def newest_write_marker(read: Callable[[str | None, bytes], bytes | None]) -> WriteMarker | None:
+    """Return the newest intact copy in a snapshot. `read` takes a sub-database and a key."""
+    copies = (decode_write_marker(read(*row) or b"") for row in WRITE_MARKER_ROWS)
+    return max(filter(None, copies), key=lambda marker: marker.transaction, default=None)
 
 
 def decode_write_marker(raw: bytes) -> WriteMarker | None:
-    """Decode a marker row, or return None if its checksum does not match."""
+    """Decode a marker row. Return None if it fails its checksum or has a newer format."""
     digest, value = raw[:_DIGEST_BYTES], raw[_DIGEST_BYTES:]
-    return _DECODER.decode(value) if sha256(value).digest() == digest else None
+    try:
+        return _DECODER.decode(value) if sha256(value).digest() == digest else None
+    except msgspec.DecodeError:
+        return None

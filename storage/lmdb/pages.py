@@ -26,16 +26,23 @@ LEAF: Final = 0x02
 OVERFLOW: Final = 0x04
 META_PAGE: Final = 0x08
 
+BIG: Final = 0x01
+SUB_DATABASE: Final = 0x02
+"""The flags of a row whose value is in overflow pages, or is the record of a tree."""
+
 _PAGE: Final = Struct("<QHHHH")
 _NODE: Final = Struct("<HHHH")
 _META: Final = Struct("<II8x8x I44x 40xQ QQ")
 _ROOT: Final = Struct("<40xQ")
+_TREE: Final = Struct("<IHHQQQQQ")
+TREE_BYTES: Final = _TREE.size
+_FREE_TREE_AT: Final = 40
+_OVERFLOW_COUNT: Final = Struct("<12xI")
+_NO_PAGE: Final = (1 << 64) - 1
 _POINTER: Final = Struct("<H")
 _NUMBER: Final = Struct("<Q")
 _MAGIC: Final = 0xBEEFC0DE
 _VERSION: Final = 1
-_BIG: Final = 0x01
-_SUB_DATABASE: Final = 0x02
 _DEEPEST: Final = 32
 _LARGEST_BYTES: Final = 16 << 20
 """The largest row size that is read. Valid rows are far smaller, so more indicates damage."""
@@ -43,12 +50,46 @@ _FILE: Final = "data.mdb"
 _PAGE_SIZES: Final = tuple(1 << bits for bits in range(8, 16))
 
 
-class Meta(NamedTuple):
-    """Fields of a meta page: the main tree's root page, the last page and the transaction id."""
+class Tree(NamedTuple):
+    """The record of a B-tree: the free list, the main database or a sub-database."""
 
+    pad: int
+    flags: int
+    depth: int
+    branch_pages: int
+    leaf_pages: int
+    overflow_pages: int
+    entries: int
     root: int
+
+    @classmethod
+    def decode(cls, raw: bytes) -> Tree:
+        """Decode a record of `TREE_BYTES` bytes."""
+        return cls(*_TREE.unpack(raw))
+
+    @property
+    def page_count(self) -> int:
+        """The number of pages that the tree uses."""
+        return self.branch_pages + self.leaf_pages + self.overflow_pages
+
+    @property
+    def is_empty(self) -> bool:
+        """True if the tree has no root page."""
+        return self.root == _NO_PAGE
+
+
+class Meta(NamedTuple):
+    """Fields of a meta page: its two trees, the last page and the transaction id."""
+
+    free: Tree
+    main: Tree
     last_page: int
     transaction: int
+
+    @property
+    def root(self) -> int:
+        """The root page of the main database."""
+        return self.main.root
 
 
 class Item(NamedTuple):
@@ -62,7 +103,12 @@ class Item(NamedTuple):
     @property
     def is_large(self) -> bool:
         """True if the value is stored in overflow pages."""
-        return bool(self.flags & _BIG)
+        return bool(self.flags & BIG)
+
+    @property
+    def child(self) -> int:
+        """The page that an item of a branch page points at."""
+        return self.size_bytes | self.flags << 32
 
 
 class PageFile:
@@ -83,6 +129,7 @@ class PageFile:
             raise DamagedStoreError(directory, f"{_FILE} is missing") from error
         except OSError as error:
             raise StorageFailedError(directory, error) from error
+        self.directory = directory
         self.page_bytes = self._find_page_bytes()
 
     @property
@@ -95,13 +142,32 @@ class PageFile:
         start = number * self.page_bytes
         if self.flags(number) != META_PAGE or len(self.raw) < start + _PAGE.size + _META.size:
             return None
-        magic, version, page_bytes, root, last_page, transaction = _META.unpack_from(
+        magic, version, page_bytes, _, last_page, transaction = _META.unpack_from(
             self.raw, start + _PAGE.size
         )
         is_valid = (magic, version, page_bytes) == (_MAGIC, _VERSION, self.page_bytes)
         # Transaction ids start at 1, and the id's lowest bit selects the meta page.
         is_valid = is_valid and (transaction == 0 or transaction & 1 == number)
-        return Meta(root, last_page, transaction) if is_valid else None
+        free, main = (
+            Tree.decode(self.raw[at : at + TREE_BYTES])
+            for at in (start + _FREE_TREE_AT, start + _FREE_TREE_AT + TREE_BYTES)
+        )
+        return Meta(free, main, last_page, transaction) if is_valid else None
+
+    def metas(self) -> list[Meta]:
+        """Return the valid meta pages, oldest first."""
+        return sorted(filter(None, map(self.meta, (0, 1))), key=lambda meta: meta.transaction)
+
+    def newest_meta(self) -> Meta:
+        """Return the current meta page. Raises DamagedStoreError if either page is damaged."""
+        for number in (0, 1):
+            if self.meta(number) is None:
+                raise DamagedStoreError(self.directory, f"its meta page {number} is invalid")
+        older, newer = self.metas()
+        if newer.transaction - older.transaction > 1:
+            what = "its meta pages are not from consecutive writes"
+            raise DamagedStoreError(self.directory, what)
+        return newer
 
     def flags(self, number: int) -> int:
         """Return a page's type flags, or 0 if it is out of range or has the wrong page number."""
@@ -118,9 +184,49 @@ class PageFile:
             at = start + offset + _NODE.size
             size_bytes, key = low | high << 16, self.raw[at : at + key_bytes]
             at += key_bytes
-            taken = _NUMBER.size if flags & _BIG else size_bytes
+            taken = _NUMBER.size if flags & BIG else size_bytes
             if at + taken <= end:
                 yield Item(key, self.raw[at : at + taken], size_bytes, flags)
+
+    def checked_items(self, number: int, kind: int) -> list[Item]:
+        """Return the items of a leaf or branch page. Raises DamagedStoreError.
+
+        LMDB keeps a page compact, so its items must fill its end without a gap or an overlap.
+        """
+        invalid = DamagedStoreError(self.directory, f"page {number} is invalid")
+        if self.flags(number) != kind:
+            raise invalid
+        page = self.raw[number * self.page_bytes : (number + 1) * self.page_bytes]
+        _, _, _, lower, upper = _PAGE.unpack_from(page)
+        if lower & 1 or not _PAGE.size < lower <= upper <= self.page_bytes:
+            raise invalid
+        offsets = memoryview(page)[_PAGE.size : lower].cast("H").tolist()
+        items, end = {}, upper
+        for offset in sorted(offsets):
+            if offset != end or offset + _NODE.size > self.page_bytes:
+                raise invalid
+            low, high, flags, key_bytes = _NODE.unpack_from(page, offset)
+            size_bytes, key_at = low | high << 16, offset + _NODE.size
+            end = value_at = key_at + key_bytes
+            if kind == LEAF:
+                end += _NUMBER.size if flags & BIG else size_bytes
+            items[offset] = Item(page[key_at:value_at], page[value_at:end], size_bytes, flags)
+            end += end & 1
+        if end != self.page_bytes:
+            raise invalid
+        return [items[offset] for offset in offsets]
+
+    def extent(self, item: Item) -> range:
+        """Return the overflow pages of a large value."""
+        (first,) = _NUMBER.unpack(item.value)
+        return range(first, first - (item.size_bytes + _PAGE.size) // -self.page_bytes)
+
+    def overflow_count(self, number: int) -> int:
+        """Return the page count in the header of an overflow page, or 0 for any other page."""
+        if self.flags(number) != OVERFLOW:
+            return 0
+        count: int = _OVERFLOW_COUNT.unpack_from(self.raw, number * self.page_bytes)[0]
+        return count
 
     def value(self, item: Item) -> bytes:
         """Return an item's value, following overflow pages, or b"" if its size is implausible."""
@@ -142,25 +248,24 @@ class PageFile:
         elif self.flags(number) == LEAF:
             for item in self.items(number):
                 if item.is_large:
-                    (first,) = _NUMBER.unpack(item.value)
-                    count = -(-(item.size_bytes + _PAGE.size) // self.page_bytes)
-                    named += range(first, first + count)
-                elif item.flags & _SUB_DATABASE:
+                    named += self.extent(item)
+                elif item.flags & SUB_DATABASE:
                     named += _ROOT.unpack(item.value[: _ROOT.size])
         return named
 
     def find(self, root: int, path: tuple[bytes, ...]) -> bytes | None:
         """Look up `path`, a series of sub-database names and a key. Return None if not found."""
-        for depth, key in enumerate(path, 1):
-            item = self._find(root, key)
-            if item is None:
-                return None
-            if depth == len(path):
-                return self.value(item)
-            if not item.flags & _SUB_DATABASE or len(item.value) < _ROOT.size:
+        item = self.find_item(root, path)
+        return None if item is None else self.value(item)
+
+    def find_item(self, root: int, path: tuple[bytes, ...]) -> Item | None:
+        """Like `find`, but return the item instead of its value."""
+        for name in path[:-1]:
+            item = self._find(root, name)
+            if item is None or not item.flags & SUB_DATABASE or len(item.value) < _ROOT.size:
                 return None
             (root,) = _ROOT.unpack(item.value[: _ROOT.size])
-        return None
+        return self._find(root, path[-1])
 
     def _find(self, page: int, key: bytes) -> Item | None:
         for _ in range(_DEEPEST):
@@ -233,7 +338,7 @@ def _search(file: int, page_bytes: int, number: int, key: bytes) -> Item:
         low, high, flags, _ = _NODE.unpack_from(page, offset)
         if kind == LEAF and _key_at(page, offset) == key:
             at, size_bytes = offset + _NODE.size + len(key), low | high << 16
-            taken = _NUMBER.size if flags & _BIG else size_bytes
+            taken = _NUMBER.size if flags & BIG else size_bytes
             return Item(key, page[at : at + taken], size_bytes, flags)
         if kind != BRANCH:
             break

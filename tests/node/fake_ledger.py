@@ -95,10 +95,7 @@ class FakeNode:
             self.applied_blocks,
             cluster_id=genesis.hash,
             signing_key=key,
-            on_damage=self._hear_damage,
         )
-        self.damage = []
-        """The blocks that proofs found damaged."""
         self.cluster_id = self.incarnation = genesis.hash
         self.recoveries = ()
         """The incarnations between the first and the current one."""
@@ -257,9 +254,6 @@ class FakeNode:
         if index > self.applied_index:
             raise BehindError(f"block {index} is not applied here within {timeout_s:g} s")
         return self.applied_index
-
-    def _hear_damage(self, error):
-        self.damage.append(error.index)
 
     async def select(self, wanted, *, limit):
         """Scan the blocks. A search by kind examines at most `searched` transactions per call."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from bitnexus.node.recovery.repository.divergence import Divergence
+from bitnexus.storage.errors import ChainDamage
 
 
 class Unreachable(msgspec.Struct, tag=True):
@@ -32,4 +33,10 @@ class Checked(msgspec.Struct, tag=True):
     has_due_work: bool
 
 
-Report = Unreachable | Diverges | Reached | Checked
+class Damaged(msgspec.Struct, tag=True):
+    """The node's own chain is damaged, so the run may fail."""
+
+    damage: ChainDamage
+
+
+Report = Unreachable | Diverges | Reached | Checked | Damaged

@@ -23,7 +23,13 @@ from bitnexus.node.recovery.repository.errors import (
     RepositoryError,
     RepositoryUnavailableError,
 )
-from bitnexus.node.recovery.repository.messages import Checked, Diverges, Reached, Unreachable
+from bitnexus.node.recovery.repository.messages import (
+    Checked,
+    Damaged,
+    Diverges,
+    Reached,
+    Unreachable,
+)
 from bitnexus.node.recovery.repository.recoveries import (
     collect_recoveries,
     overrides_branch,
@@ -33,7 +39,7 @@ from bitnexus.node.recovery.repository.repository import open_repository
 from bitnexus.node.recovery.repository.writer import append_blocks, newest_block
 from bitnexus.node.system.children import send_to_parent
 from bitnexus.storage.chain.store import ChainStore
-from bitnexus.storage.errors import StorageError
+from bitnexus.storage.errors import ChainDamage, DamagedBlockError, StorageError
 
 if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
@@ -49,7 +55,7 @@ def main(
     repository = open_repository(location)
     if is_first and repository.objects.is_unreachable():
         send_to_parent(Unreachable())
-    with closing(ChainStore.open(chain_dir, readonly=True)) as chain:
+    with closing(_open_chain(chain_dir)) as chain:
         defect = collect_recoveries(repository, chain, chain_dir.parent)
         try:
             last = _compare_end(repository, chain, through)
@@ -76,6 +82,17 @@ def main(
         raise result.damage
     if defect is not None:
         raise RepositoryError(f"{location}: {defect}")
+
+
+def _open_chain(chain_dir: Path) -> ChainStore:
+    """Open the node's chain, and report its damage, so that the node repairs it."""
+    try:
+        chain = ChainStore.open(chain_dir, readonly=True)
+    except DamagedBlockError as error:
+        send_to_parent(Damaged(ChainDamage(error.index, error.what)))
+        raise
+    chain.on_damage = lambda damage: send_to_parent(Damaged(damage))
+    return chain
 
 
 def _compare_end(repository: Repository, chain: ChainStore, through: int) -> Block | None:

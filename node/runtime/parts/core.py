@@ -79,7 +79,7 @@ class Core:
         self.loop = self._make_loop(on_members)
         opened.push_async_callback(self.loop.close)
         stores.repairs.attach(self.loop, self.replica.fetching)
-        self.dates = DateIndexer(config.data_dir, self.replica, on_damage=stores.repairs.fault)
+        self.dates = DateIndexer(config.data_dir, self.replica, on_damage=stores.repairs.report)
         self.snapshots = AccountSnapshots(
             config,
             self.replica.books,

@@ -51,15 +51,14 @@ class Histories:
                 config,
                 is_leader=lambda: raft.leadership is not None and self.takeover.may_publish,
                 applied_index=lambda: loop.applied_index,
+                on_damage=chain.on_damage,
             )
             self.copy_tasks += [partial(self.rollbacks.run, self.backup), self.backup.run]
         if (dsn := config.postgres_dsn) is not None:
             from bitnexus.node.runtime import checkpointer  # noqa: PLC0415 - see `node.recovery.startup_repair.from_postgres`
             from bitnexus.node.runtime.monitors.postgres_divergence import PostgresComparison  # noqa: PLC0415 - see there
 
-            blocks = AppliedBlocks(
-                loop.background, chain, on_damage=loop.damaged, timeout_s=CHECKPOINT_POLL_S
-            )
+            blocks = AppliedBlocks(loop.background, chain, timeout_s=CHECKPOINT_POLL_S)
             self.checkpointer = checkpointer.Checkpointer(
                 dsn, blocks, cluster_id=chain.cluster_id, random=core.random
             )

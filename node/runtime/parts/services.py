@@ -63,7 +63,7 @@ class Services:
             offer=loop.submit, expire=lambda call, slot: replica.expire(call, slot, delay_cause())
         )
         self.signatures = RequestSignatures(replica.books.signatures)
-        self.applied_blocks = AppliedBlocks(loop, chain, on_damage=loop.damaged)
+        self.applied_blocks = AppliedBlocks(loop, chain)
         self.books = AccountReader(
             queries,
             dates=dates,
@@ -83,15 +83,12 @@ class Proofs:
         signing_key: SigningKey,
         *,
         send: Send,
-        on_damage: Callable[[DamagedBlockError], None],
         witnesses: Sequence[WitnessClient] = (),
         log_key: FileSigner | None = None,
         doubts_chain: Callable[[], bool] = lambda: False,
     ) -> None:
         chain = services.chain
-        self.proving = ProofBuilder(
-            chain, cluster_id=chain.cluster_id, signing_key=signing_key, on_damage=on_damage
-        )
+        self.proving = ProofBuilder(chain, cluster_id=chain.cluster_id, signing_key=signing_key)
         self.witnessing = WitnessSubmitter(
             witnesses,
             self.proving,

@@ -60,7 +60,8 @@ async def open_stores(
     config, secret = node.config, bootstrap.identity.index_secret
     chain = await open_repaired(config, bootstrap, is_stopped, was_open=node.follows_copy)
     opened.callback(chain.close)
-    repairs = DamageHandler(chain, config=config, on_index=node.fail)
+    repairs = DamageHandler(chain, config=config, on_fatal=node.fail)
+    opened.callback(repairs.close)
     indexer = Indexer(
         on_applied=on_indexed, on_failure=node.fail, on_damage=repairs.fault, on_rows=repairs.rows
     )
@@ -74,6 +75,8 @@ async def open_stores(
         pace=ScrubPace(config.scrub_mb_per_s, config.scrub_pause_s),
     )
     await index_repaired(indexer, chain, repairs.take_early, config, bootstrap, is_stopped)
+    call_soon = asyncio.get_running_loop().call_soon_threadsafe
+    chain.on_damage = lambda damage: call_soon(repairs.report, damage)
     index = IndexStore.open(
         config.index_dir,
         cluster_id=chain.cluster_id,

@@ -97,7 +97,6 @@ def test_export_from_a_running_node_equals_the_export_of_its_directory(
         node.applied_blocks,
         cluster_id=member_chain.genesis.hash,
         signing_key=make_key(2),
-        on_damage=lambda _: None,
     )
     told = tmp_path / "told"
     told.write_bytes(whole[: len(whole) // 3])

@@ -56,9 +56,7 @@ async def history(*partners):
     first = NodeReceipt(transaction_id(world.genesis.transactions[0]), 0, 0, CLUSTER_ID, 0)
     signatures = {}
     for machine in present:
-        builder = ProofBuilder(
-            machine.chain, cluster_id=CLUSTER_ID, signing_key=machine.key, on_damage=pytest.fail
-        )
+        builder = ProofBuilder(machine.chain, cluster_id=CLUSTER_ID, signing_key=machine.key)
         proof = await builder.transaction(first, size)
         signatures |= parse_head(proof.head).signed_by(KEYS)
     return json.encode(replace(proof, head=note_of(parse_head(proof.head).text, signatures)))

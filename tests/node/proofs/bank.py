@@ -95,9 +95,7 @@ class Bank:
         self.seal([*changes.records, *changes.decisions.values()])
 
     def builder(self, by="node2"):
-        return ProofBuilder(
-            FakeChain(self), cluster_id=self.cluster_id, signing_key=KEYS[by], on_damage=print
-        )
+        return ProofBuilder(FakeChain(self), cluster_id=self.cluster_id, signing_key=KEYS[by])
 
     def receipt(self, name):
         return next(

@@ -70,20 +70,15 @@ async def test_missing_applied_block_is_an_error():
     feed.close(stream)
 
 
-async def test_blocks_before_a_damaged_block_are_read_and_the_damage_is_reported():
+async def test_blocks_before_a_damaged_block_are_read():
     """Copying need not wait for the repair, but a read that starts at that block is refused."""
     chain, blocks = saved_chain()
     chain.quarantine(SAVED)
-    told = []
-    applied = AppliedBlocks(
-        AppliedThrough(SAVED), chain, on_damage=lambda error: told.append(error.index)
-    )
+    applied = AppliedBlocks(AppliedThrough(SAVED), chain)
 
     assert blocks[:-1] == await applied.committed_blocks(1, 1 << 20)
-    assert [SAVED] == told
     with pytest.raises(DamagedBlockError, match=f"block {SAVED} is damaged"):
         await applied.committed_blocks(SAVED, 1 << 20)
-    assert [SAVED] * 2 == told
 
 
 async def test_wait_times_out_without_a_new_block():

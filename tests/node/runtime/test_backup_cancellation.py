@@ -14,7 +14,9 @@ from tests.node.real_nodes import cluster_folders
 @pytest.mark.parametrize(("method", "call"), [("receive", 1), ("wait", 1), ("wait", 2)])
 async def test_a_cancellation_is_not_lost(tmp_path, monkeypatch, method, call):
     config = replace(cluster_folders(tmp_path, 1)[0], backup_repository=str(tmp_path / "backups"))
-    backup = ContinuousBackup(config, is_leader=lambda: False, applied_index=lambda: 0)
+    backup = ContinuousBackup(
+        config, is_leader=lambda: False, applied_index=lambda: 0, on_damage=pytest.fail
+    )
     original, results = getattr(ChildProcess, method), []
 
     async def finish_and_cancel(child):

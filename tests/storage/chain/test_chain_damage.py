@@ -121,10 +121,6 @@ def test_a_missing_row_is_damage_not_the_end(stored, path, opened, name):
 @pytest.mark.parametrize(
     ("name", "key", "change", "read"),
     [
-        ("history", b"\x01" + key_of(0), flip(0), lambda store: store.tip(3)),
-        ("history", b"\x01" + key_of(0), drop, lambda store: store.tip(3)),
-        ("history", b"\x01" + key_of(0), flip(9), lambda store: store.history_inclusion(3, 8)),
-        ("history", b"\x01" + key_of(1), flip(9), lambda store: store.history_consistency(2, 7)),
         ("terms", key_of(2), flip(7), lambda store: store.term_starts()),
         ("terms", key_of(2), flip(3), lambda store: store.term_starts()),
         ("terms", key_of(2), drop, lambda store: store.term_starts()),
@@ -140,6 +136,64 @@ def test_damage_to_derived_data_is_detected(stored, path, opened, name, key, cha
     assert stored == store.blocks(0, max_blocks=100, max_bytes=MIB)
 
 
+def tree_reads(store):
+    return [
+        (store.tip(index), store.history_inclusion(index, 8), store.history_consistency(index, 8))
+        for index in range(8)
+    ]
+
+
+@pytest.mark.parametrize("change", [flip(0), drop])
+@pytest.mark.parametrize(("level", "position"), [(1, 0), (1, 1), (1, 2), (2, 0), (2, 1)])
+def test_one_damaged_tree_node_fails_no_read(stored, path, opened, level, position, change):
+    with closing(open_store(path)) as store:
+        right = tree_reads(store)
+    edit(path, "history", bytes([level]) + key_of(position), change)
+    assert tree_reads(opened(path)) == right
+
+
+def test_a_damaged_node_with_a_damaged_child_is_reported(stored, path, author, opened):
+    with closing(open_store(path)) as store:
+        append(store, *author.blocks(2, term=2))
+    edit(path, "history", b"\x02" + key_of(0), flip(0))
+    edit(path, "history", b"\x01" + key_of(0), flip(0))
+    store, reports = opened(path), []
+    store.on_damage = reports.append
+    with pytest.raises(DamagedStoreError, match="history tree"):
+        store.tip(4)
+    assert [damage.block for damage in reports] == [None]
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda store: store.header(3),
+        lambda store: store.block(3),
+        lambda store: store.blocks_for_members(2, max_blocks=3, max_bytes=MIB),
+        lambda store: store.tip(3),
+        lambda store: store.history_inclusion(3, 8),
+        lambda store: store.history_consistency(3, 8),
+    ],
+)
+def test_every_read_reports_a_damaged_block(stored, path, opened, read):
+    """The repair starts even if the caller swallows the error."""
+    edit(path, "headers", key_of(3), flip(40))
+    store, reports = opened(path), []
+    store.on_damage = reports.append
+    with pytest.raises(DamagedBlockError):
+        read(store)
+    assert {damage.block for damage in reports} == {3}
+
+
+def test_a_missing_list_of_changes_is_damage(path, author):
+    with closing(open_store(path, genesis=author.genesis)) as store:
+        append(store, author.seal(version=2))
+    edit(path, "meta", b"changes", drop)
+    for readonly in (True, False):
+        with pytest.raises(DamagedStoreError, match="do not match its last write"):
+            open_store(path, readonly=readonly)
+
+
 @pytest.mark.parametrize(
     ("name", "key", "change"),
     [
@@ -149,8 +203,8 @@ def test_damage_to_derived_data_is_detected(stored, path, opened, name, key, cha
         ("meta", b"cluster", drop),
         ("headers", key_of(0), flip(40)),
         ("headers", key_of(7), flip(40)),
-        ("history", b"\x02" + key_of(0), flip(0)),
-        ("history", b"\x01" + key_of(2), drop),
+        ("headers", key_of(7), drop),
+        ("bodies", key_of(8), lambda _: b"stray"),
     ],
 )
 def test_a_store_that_cannot_be_trusted_is_not_opened(stored, path, name, key, change):

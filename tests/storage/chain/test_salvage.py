@@ -16,11 +16,11 @@ from bitnexus.consensus.membership.changes import Change, ChangeKind, change_tra
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.membership.members import genesis_of
 from bitnexus.consensus.ready import HardState
+from bitnexus.storage.chain.last_write import check_pages
 from bitnexus.storage.chain.salvage import (
     DurableStateLostError,
     Salvage,
     _Places,
-    check_pages,
     finish_rebuild,
 )
 from bitnexus.storage.chain.store import ChainStore
@@ -206,8 +206,8 @@ def test_interrupted_vote_never_replaces_a_sent_vote(path, author):
         metas = file.read_bytes()[: 2 * 4096]
         state = HardState(2, b"a" * 32, 0)
         store.save(hard_state=state, truncate_from=None, blocks=author.blocks(1, memo="m" * 9_000))
-    # The power was cut before the meta page was written.
-    file.write_bytes(metas + file.read_bytes()[len(metas) :])
+    # The power was cut before the meta page and the block's body were written.
+    file.write_bytes(metas + file.read_bytes()[len(metas) :].replace(b"m" * 99, bytes(99)))
     with closing(open_store(path)) as store:
         assert HardState() == store.hard_state
         store.save(hard_state=HardState(2, b"b" * 32, 0), truncate_from=None, blocks=[])

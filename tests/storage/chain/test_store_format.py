@@ -10,8 +10,9 @@ from bitnexus.cluster.offline.chain_builder import ChainBuilder, ChainEnd
 from bitnexus.consensus.block import tip_after
 from bitnexus.consensus.membership.changes import Change, ChangeKind, change_transaction
 from bitnexus.consensus.membership.history import Roster
+from bitnexus.storage.chain.last_write import check_pages
 from bitnexus.storage.chain.rows import LAYOUT
-from bitnexus.storage.chain.salvage import Salvage, check_pages
+from bitnexus.storage.chain.salvage import Salvage
 from bitnexus.storage.chain.write_marker import WRITE_MARKER_KEY
 from bitnexus.storage.errors import FormatVersionError
 from tests.storage.builders import RESERVE_BYTES

@@ -1,0 +1,132 @@
+"""The fault model: single faults of one file, drawn from the file's structure and its history."""
+
+import struct
+from collections import defaultdict
+from typing import NamedTuple
+
+from bitnexus.storage.lmdb.pages import BRANCH, LEAF, SUB_DATABASE, PageFile, Tree
+
+PAGE_BYTES = 4096
+SECTOR_BYTES = 512
+META_BYTES = 152
+HEADER_BYTES = 16
+NODE_BYTES = 8
+KINDS = ("structure", "flip", "sector", "misplaced", "stale", "cut")
+"""A flip in LMDB's own structures, a flip anywhere, a zeroed sector, a page at the wrong place, a
+page with its earlier content, and a shortened file."""
+
+
+class Fault(NamedTuple):
+    """`data` replaces the bytes at `offset`. With None, the file ends there."""
+
+    kind: str
+    offset: int
+    data: bytes | None
+    place: str
+    """The kind of the damaged page."""
+
+    def applied_to(self, content):
+        if self.data is None:
+            return content[: self.offset]
+        return content[: self.offset] + self.data + content[self.offset + len(self.data) :]
+
+    def __str__(self):
+        page, within = divmod(self.offset, PAGE_BYTES)
+        return f"{self.kind} at byte {within} of page {page} ({self.place})"
+
+
+class RecordedFile:
+    """A file, with every content that each of its pages has had."""
+
+    def __init__(self, path):
+        self.path = path
+        self.content = b""
+        self.earlier = defaultdict(list)
+        self.places = {}
+        """The kind of each page that is in use."""
+        self.structure = []
+        """The offsets of the bytes that LMDB itself interprets."""
+
+    def record(self):
+        """Note the file's content after a write."""
+        content = self.path.read_bytes()
+        for start in range(0, len(content), PAGE_BYTES):
+            before = self.content[start : start + PAGE_BYTES] or bytes(PAGE_BYTES)
+            if before != content[start : start + PAGE_BYTES]:
+                self.earlier[start // PAGE_BYTES].append(before)
+        self.content = content
+
+    def map_pages(self):
+        """Find the pages and the structures of an LMDB file."""
+        pages = PageFile(self.path.parent)
+        for number in (0, 1):
+            self._note(number, "meta", range(META_BYTES))
+        meta = pages.newest_meta()
+        self._map_tree(pages, meta.free.root, is_free_list=True)
+        self._map_tree(pages, meta.root, is_free_list=False)
+
+    def flip(self, random, offset, kind="structure"):
+        """Return a flip of one bit of the byte at `offset`."""
+        byte = self.content[offset] ^ 1 << random.randrange(8)
+        return Fault(kind, offset, bytes([byte]), self._place(offset))
+
+    def draw(self, random, kind):
+        """Return a fault of this kind. Each kind of page is equally likely."""
+        if kind == "structure" and self.structure:
+            return self.flip(random, random.choice(self.structure))
+        page = self._draw_page(random)
+        start = page * PAGE_BYTES
+        size = min(PAGE_BYTES, len(self.content) - start)
+        if kind == "sector":
+            start += random.choice((0, size - 1, random.randrange(size)))
+            start -= start % SECTOR_BYTES
+            data = bytes(min(SECTOR_BYTES, len(self.content) - start))
+        elif kind == "misplaced":
+            source = random.randrange(0, len(self.content), PAGE_BYTES)
+            data = self.content[source : source + size].ljust(size, b"\0")
+        elif kind == "stale":
+            data = random.choice((self.earlier[page][-1], random.choice(self.earlier[page])))
+        elif kind == "cut":
+            start, data = start + random.choice((0, random.randrange(size))), None
+        else:
+            return self.flip(random, start + random.randrange(size), "flip")
+        return Fault(kind, start, data, self._place(start))
+
+    def _draw_page(self, random):
+        by_place = defaultdict(list)
+        for page in self.earlier:
+            by_place[self._place(page * PAGE_BYTES)].append(page)
+        return random.choice(random.choice(list(by_place.values())))
+
+    def _place(self, offset):
+        return self.places.get(offset // PAGE_BYTES, "free" if self.places else "data")
+
+    def _note(self, page, place, offsets):
+        self.places[page] = place
+        self.structure += [page * PAGE_BYTES + offset for offset in offsets]
+
+    def _map_tree(self, pages, number, *, is_free_list):
+        kind = pages.flags(number)
+        if kind not in {BRANCH, LEAF}:
+            return  # an empty tree
+        items = pages.checked_items(number, kind)
+        starts = struct.unpack_from(f"<{len(items)}H", self.content, number * PAGE_BYTES + 16)
+        offsets = list(range(HEADER_BYTES + 2 * len(items)))
+        for start, item in zip(starts, items, strict=True):
+            is_own = is_free_list or item.flags
+            size = NODE_BYTES + len(item.key) + (len(item.value) if is_own else 0)
+            offsets += range(start, start + size)
+            if kind == BRANCH:
+                self._map_tree(pages, item.child, is_free_list=is_free_list)
+            elif item.is_large:
+                self._map_extent(pages.extent(item), item, is_free_list=is_free_list)
+            elif item.flags == SUB_DATABASE:
+                self._map_tree(pages, Tree.decode(item.value).root, is_free_list=False)
+        place = "branch" if kind == BRANCH else "leaf"
+        self._note(number, "free list" if is_free_list else place, offsets)
+
+    def _map_extent(self, extent, item, *, is_free_list):
+        for page in extent:
+            self.places[page] = "free list" if is_free_list else "overflow"
+        size = HEADER_BYTES + (item.size_bytes if is_free_list else 0)
+        self._note(extent.start, self.places[extent.start], range(size))

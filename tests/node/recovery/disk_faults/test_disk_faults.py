@@ -1,0 +1,134 @@
+"""After any single fault of its files, a node has its last state or repairs the store."""
+
+from pathlib import Path
+from random import Random
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from bitnexus.node.system.files import recovery_marker
+from bitnexus.storage.chain import last_write, store
+from bitnexus.storage.chain.write_marker import WriteMarker
+from tests.node.recovery.disk_faults.chain_trials import ChainTrial, SavedChain
+from tests.node.recovery.disk_faults.faults import KINDS, PAGE_BYTES, Fault
+from tests.node.recovery.disk_faults.file_trials import file_trials
+from tests.node.recovery.disk_faults.index_trials import DateTrial, IndexTrial, SavedBooks
+from tests.node.recovery.disk_faults.search import TRIALS_DIRECTORY, search
+
+ROOT_OFFSET = 128
+TRANSACTION_OFFSET = 144
+"""The places of the main database's root and of the transaction id in a meta page."""
+
+
+@pytest.fixture
+def base():
+    with TemporaryDirectory(dir=TRIALS_DIRECTORY) as directory:
+        yield Path(directory)
+
+
+def sample(trial, count, kinds=KINDS):
+    random = Random(trial.name)
+    return search(trial, [trial.file.draw(random, kind) for kind in kinds * count])
+
+
+def outcomes_of(findings):
+    return {outcome for _, _, outcome in findings.outcomes}
+
+
+def lost_meta_write(saved):
+    """Return the fault that undoes the last write of a meta page."""
+    ids = [saved.file.content[page * PAGE_BYTES + TRANSACTION_OFFSET :][:8][::-1] for page in (0, 1)]
+    page = ids.index(max(ids))
+    return Fault("stale", page * PAGE_BYTES, saved.file.earlier[page][-1], "meta")
+
+
+def flips_in(saved, text):
+    """Return flips in each byte of each copy of `text`."""
+    content, random = saved.file.content, Random(0)
+    starts = [at for at in saved.file.structure if content.startswith(text, at)]
+    return [saved.file.flip(random, at + within) for at in starts for within in range(len(text))]
+
+
+@pytest.mark.parametrize("seed", [0, 5, 10, 15])
+@pytest.mark.parametrize("size", ["small", "large"])
+def test_a_chain_keeps_its_last_state(base, seed, size):
+    trial = ChainTrial(SavedChain(base, seed), is_large=size == "large")
+    findings = sample(trial, 6 if size == "small" else 14)
+    assert findings.violations == []
+    assert outcomes_of(findings) >= {"unchanged", "rebuilt at the start"}
+
+
+@pytest.mark.parametrize("seed", [0, 1, 3, 4, 8, 9, 11, 12, 16])
+def test_a_lost_meta_page_loses_no_write(base, seed):
+    """The seeds end with a vote, blocks, a truncation, a membership change and a commit."""
+    saved = SavedChain(base, seed)
+    findings = search(ChainTrial(saved, is_large=True), [lost_meta_write(saved)])
+    assert findings.violations == []
+    assert outcomes_of(findings) == {"unchanged"}, "a crash must not cause a rebuild"
+
+
+@pytest.mark.parametrize("text", [b"changes", b"marker", b"format", b"cluster", b"hard-state"])
+def test_a_flip_in_a_key_of_the_state_is_repaired(base, text):
+    saved = SavedChain(base, 0)
+    findings = search(ChainTrial(saved, is_large=True), flips_in(saved, text))
+    assert findings.violations == []
+    assert findings.outcomes
+
+
+@pytest.mark.parametrize("bit", range(8))
+def test_a_flip_in_the_format_version_is_not_taken_for_a_newer_release(base, bit):
+    saved = SavedChain(base, 0)
+    content = saved.file.content
+    (key,) = (at for at in saved.file.structure if content.startswith(b"formatchain/2", at))
+    fault = Fault("flip", key + 12, bytes([ord("2") ^ 1 << bit]), "leaf")
+    assert search(ChainTrial(saved, is_large=True), [fault]).violations == []
+
+
+@pytest.mark.parametrize("name", ["small index", "large index", "date index"])
+def test_an_index_is_right_or_is_rebuilt(base, name):
+    books = SavedBooks(base, 0)
+    is_large = name == "large index"
+    trial = DateTrial(books) if name == "date index" else IndexTrial(books, is_large=is_large)
+    findings = sample(trial, 15)
+    assert findings.violations == []
+    assert outcomes_of(findings) >= {"unchanged", "rebuilt"}
+
+
+def test_every_other_file_is_unchanged_or_is_not_trusted(base):
+    for trial in file_trials(SavedChain(base, 0), SavedBooks(base / "books", 0)):
+        findings = sample(trial, 20)
+        assert findings.violations == []
+        assert outcomes_of(findings) - {"unchanged"}
+
+
+def test_the_search_finds_a_store_that_ignores_its_marker(base, monkeypatch):
+    saved = SavedChain(base, 0)
+    monkeypatch.setattr(WriteMarker, "has_state_of", lambda *_: True)
+    findings = search(ChainTrial(saved, is_large=True), flips_in(saved, b"changes"))
+    assert any("change_indexes" in violation for violation in findings.violations)
+
+
+def test_the_search_finds_a_store_that_trusts_its_meta_pages(base, monkeypatch):
+    trial = ChainTrial(SavedChain(base, 0), is_large=True)
+    monkeypatch.setattr(store, "find_unfinished_write", lambda _path: None)
+    assert sample(trial, 40, ("stale",)).violations
+
+
+def test_the_search_finds_a_start_that_checks_no_paths(base, monkeypatch):
+    """A flip can point the newer meta page at an earlier root, which only the free list exposes."""
+    trial = ChainTrial(SavedChain(base, 0), is_large=True)
+    faults = [
+        Fault("flip", at, bytes([trial.file.content[at] ^ 1 << bit]), "meta")
+        for at in (ROOT_OFFSET, PAGE_BYTES + ROOT_OFFSET)
+        for bit in range(8)
+    ]
+    assert search(trial, faults).violations == []
+    monkeypatch.setattr(last_write, "check_paths", lambda *_: None)
+    assert search(trial, faults).violations
+
+
+def test_the_search_finds_a_file_without_a_checksum(base, monkeypatch):
+    monkeypatch.setattr(recovery_marker, "_checksum", lambda _file: "")
+    trials = file_trials(SavedChain(base, 0), SavedBooks(base / "books", 0))
+    trial = next(trial for trial in trials if trial.name == recovery_marker.MARKER_FILE)
+    assert sample(trial, 20).violations
