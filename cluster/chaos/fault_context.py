@@ -7,13 +7,13 @@ both.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from bitnexus.cluster.chaos.history import CLIENTS
 from bitnexus.cluster.chaos.kinds import FaultKind
+from bitnexus.cluster.local.process import wait_for_event
 from bitnexus.consensus.quorum import majority_of
 
 if TYPE_CHECKING:
@@ -59,9 +59,7 @@ class FaultContext:
 
     async def wait(self, seconds: float) -> bool:
         """Sleep for `seconds`. Return False early if healing begins."""
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self.healing.wait(), max(0.0, seconds))
-        return not self.healing.is_set()
+        return not await wait_for_event(self.healing, seconds)
 
     async def until(self, is_true: Callable[[], bool], limit_s: float) -> bool:
         """Poll a condition for `limit_s` of effective time, also during healing, and return it."""

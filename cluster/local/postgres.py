@@ -22,7 +22,6 @@ The data directory contains `cluster/` (from initdb), `cluster.postgresql-N/` (d
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import fcntl
 import importlib.util
 import os
@@ -40,6 +39,7 @@ from psycopg.conninfo import make_conninfo
 from bitnexus.cluster.local.child import launcher
 from bitnexus.cluster.local.process import (
     describe_exit,
+    ends_within,
     last_lines,
     rotate_log,
     signal_child,
@@ -486,9 +486,8 @@ class EmbeddedPostgres:
     async def _until_ready(self, process: Process) -> None:
         deadline = asyncio.get_running_loop().time() + self._start_timeout_s
         while not self._is_ready(process.pid):
-            with contextlib.suppress(TimeoutError):
-                status = await asyncio.wait_for(process.wait(), _POLL_S)
-                detail = f"PostgreSQL exited with status {status}: {self._log_tail()}"
+            if await ends_within(process.wait(), _POLL_S):
+                detail = f"PostgreSQL exited with status {process.returncode}: {self._log_tail()}"
                 raise PostgresStartError(detail)
             if asyncio.get_running_loop().time() > deadline:
                 detail = f"not ready after {self._start_timeout_s:g} s: {self._log_tail()}"
@@ -557,8 +556,7 @@ async def _end(process: Process, fast_timeout_s: float) -> None:
         steps.insert(0, (signal.SIGINT, fast_timeout_s))
     for number, timeout_s in steps:
         signal_child(process, number)
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(process.wait(), timeout_s)
+        if await ends_within(process.wait(), timeout_s):
             return
 
 

@@ -23,7 +23,7 @@ from bitnexus.cluster.local.child import launcher
 from bitnexus.node.system.aio.hangup import on_hangup
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Sequence
+    from collections.abc import Callable, Collection, Coroutine, Sequence
     from pathlib import Path
 
 _KEPT_LOGS: Final = 5
@@ -226,9 +226,22 @@ class SupervisedProcess:
 
 async def wait_for_event(event: asyncio.Event, seconds: float) -> bool:
     """Wait up to `seconds` for the event, and return whether it is set."""
-    with contextlib.suppress(TimeoutError):
-        await asyncio.wait_for(event.wait(), seconds)
+    await ends_within(event.wait(), seconds)
     return event.is_set()
+
+
+async def ends_within(wait: Coroutine[None, None, object], timeout_s: float | None) -> bool:
+    """Run a wait that cannot fail for up to `timeout_s`, and return whether it has ended.
+
+    This also works in the cleanup of a cancelled task, in which `asyncio.timeout` of Python 3.11.2
+    raises CancelledError.
+    """
+    task = asyncio.create_task(wait)
+    try:
+        await asyncio.wait({task}, timeout=timeout_s)
+        return task.done()
+    finally:
+        task.cancel()
 
 
 def describe_exit(code: int) -> str:

@@ -56,7 +56,8 @@ class Endpoint:
         thread = threading.Thread(target=self._exchange, args=(request, head), daemon=True)
         thread.start()
         try:
-            response = await asyncio.wait_for(asyncio.wrap_future(head), timeout_s)
+            async with asyncio.timeout(timeout_s):
+                response = await asyncio.wrap_future(head)
         except (TimeoutError, httpx.ReadTimeout, httpx.WriteTimeout) as error:
             self._timeout_s = min(2 * timeout_s, _MAX_TIMEOUT_S)
             raise NoResponseError(f"no response within {timeout_s:g} s") from error

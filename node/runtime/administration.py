@@ -300,7 +300,8 @@ class Administration:
         result["index"] = block.index
         membership = self.membership
         try:
-            is_committed = await asyncio.wait_for(settled, timeout_s)
+            async with asyncio.timeout(timeout_s):
+                is_committed = await settled
         except TimeoutError as error:
             raise UnknownChangeError(
                 f"the membership change in block {block.index} was not committed within "

@@ -226,7 +226,8 @@ class Etcd(Store):
             while not is_acknowledged.is_set():
                 attempts.append(asyncio.create_task(attempt()))
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(is_acknowledged.wait(), _ATTEMPT_EVERY_S)
+                    async with asyncio.timeout(_ATTEMPT_EVERY_S):
+                        await is_acknowledged.wait()
         finally:
             for each in attempts:
                 each.cancel()

@@ -5,7 +5,7 @@ import resource
 import signal
 import subprocess
 import sys
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
@@ -19,6 +19,7 @@ from bitnexus.cluster.local.process import (
     last_lines,
     raise_file_limit,
     rotate_log,
+    wait_for_event,
 )
 from tests.support.waiting import spin_until, until
 
@@ -271,3 +272,25 @@ def test_the_soft_limit_is_raised(monkeypatch, limits, needed, raised):
     raise_file_limit(needed)
 
     assert [(raised, limits[1])] == found
+
+
+@pytest.mark.asyncio
+async def test_cancellation_that_coincides_with_the_event_is_not_lost():
+    event = asyncio.Event()
+    waiting = asyncio.create_task(wait_for_event(event, 60))
+    await spin_until(lambda: event._waiters)
+    event.set()
+    waiting.cancel()
+    await asyncio.wait({waiting})
+    assert waiting.cancelled()
+
+
+@pytest.mark.asyncio
+async def test_wait_for_an_event_times_out_in_the_cleanup_of_a_cancelled_task():
+    async def clean_up():
+        asyncio.current_task().cancel()
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        return await wait_for_event(asyncio.Event(), 0)
+
+    assert not await asyncio.create_task(clean_up())

@@ -6,6 +6,7 @@ import ssl
 import time
 from contextlib import aclosing, asynccontextmanager, closing, suppress
 
+import httpx
 import pytest
 import standardwebhooks
 
@@ -106,6 +107,21 @@ async def test_connection_is_reused(monkeypatch):
     async with listening(receiver := Receiver(OK.replace("200", "503"), keep_alive=True)) as url:
         await deliver(url)
     assert (2, 1) == (len(receiver.events), receiver.connections)
+
+
+async def test_cancellation_that_coincides_with_the_response_is_not_lost():
+    loop = asyncio.get_running_loop()
+
+    def respond_and_cancel(head):
+        head.set_result(httpx.Response(204))
+        posting.cancel()
+
+    async with listening(Receiver()) as url:
+        with closing(Endpoint(url)) as target:
+            target._exchange = lambda _, head: loop.call_soon_threadsafe(respond_and_cancel, head)
+            posting = asyncio.create_task(target.post({}, b""))
+            await asyncio.wait({posting})
+    assert posting.cancelled()
 
 
 async def test_date_without_a_time_zone_is_in_utc(monkeypatch):
