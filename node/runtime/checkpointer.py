@@ -3,7 +3,8 @@
 Every node may run a checkpointer for the same database. A node that has committed blocks missing
 from PostgreSQL copies them, holding the writer lock during each SQL transaction. The other nodes
 stand by while the copy advances. A partitioned member has nothing new to copy, so it cannot block
-the others. The checkpointer is not on the commit path.
+the others. They terminate the session of a node that freezes while it holds the lock. The
+checkpointer is not on the commit path.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from bitnexus.storage.postgres.checkpoint import (
     CheckpointMovedError,
     CheckpointStore,
 )
+from bitnexus.storage.postgres.frozen_writer import FrozenWriterWatch
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -143,6 +145,7 @@ class Checkpointer:
 
     async def _follow(self, store: CheckpointStore) -> NoReturn:
         """Copy blocks over one connection until it breaks."""
+        writer = FrozenWriterWatch(store.connection)
         await self._read_progress(store)
         while True:
             if self.lag == 0:
@@ -157,6 +160,8 @@ class Checkpointer:
                 try:
                     await self._copy_all(store)
                 except (CheckpointLockedError, CheckpointMovedError):
+                    if pid := await writer.terminate_if_frozen(self._now()):
+                        _log.warning("checkpoint_writer_terminated", backend_pid=pid)
                     await self._stand_by(store)
 
     async def _stand_by(self, store: CheckpointStore) -> None:

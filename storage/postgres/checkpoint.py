@@ -226,6 +226,12 @@ class CheckpointStore:
             if _STATEMENT_POOLING in str(error):
                 raise PoolerError from error
             raise
+        except (ValueError, errors.Error) as error:
+            # If a session ends behind a pooler, the server and the pooler each send an error.
+            # psycopg expects a single result, and raises ValueError or InternalError.
+            if self.connection.broken:
+                raise OperationalError("the connection was lost during a transaction") from error
+            raise
 
     async def ensure_schema(self) -> None:
         """Create the tables, or migrate them to the version for chain format 1.

@@ -31,6 +31,33 @@ def make_checkpointer(dsn, chain, pace=None):
     return Checkpointer(dsn, chain, cluster_id=chain.cluster_id, random=Random(1), sleep=pace.sleep)
 
 
+async def take_over_from_frozen_writer(dsn, chain, monkeypatch, owner, method):
+    """Freeze a writer before it calls a method, let another writer copy, and resume the first."""
+    frozen, resumed, original = asyncio.Event(), asyncio.Event(), getattr(owner, method)
+
+    async def freeze_once(*arguments):
+        if not frozen.is_set():
+            frozen.set()
+            await resumed.wait()
+        return await original(*arguments)
+
+    monkeypatch.setattr(owner, method, freeze_once)
+    chain.grow(blocks=3)
+    pace = FakeSleep()
+    first, second = make_checkpointer(dsn, chain), make_checkpointer(dsn, chain, pace)
+    second._now = lambda: sum(pace.slept)
+    async with running(first):
+        await frozen.wait()
+        async with running(second):
+            await until(lambda: second.lag == 0 or second._now() > 1_000)
+        assert (0, 0) == (second.lag, second.errors)
+        resumed.set()
+        await chain.commit(blocks=2)
+        await until(lambda: first.lag == 0)
+    assert (1, None) == (first.errors, first.alarm)
+    assert all_of(chain) == await compared(dsn, chain)
+
+
 @asynccontextmanager
 async def running(*checkpointers):
     """Run checkpointers, and cancel the remaining ones at the end."""

@@ -34,8 +34,10 @@ from tests.node.runtime.checkpointers import (
     copy_all,
     make_checkpointer,
     running,
+    take_over_from_frozen_writer,
 )
 from tests.postgres_fixture import Chain
+from tests.storage.postgres.copies import as_node
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.postgres
@@ -265,6 +267,17 @@ async def test_stuck_writer_does_not_block_other_nodes(database, chain):
             await until(lambda: second.lag == 0)
     assert (2, 6) == (first.checkpointed_index, second.checkpointed_index)
     assert all_of(chain) == await compared(database, chain)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    "place",
+    [(checkpoint, "_copy_transactions"), (psycopg.AsyncCopy, "write")],
+    ids=["between statements", "inside COPY"],
+)
+async def test_writer_that_freezes_with_the_lock_is_replaced(database, chain, monkeypatch, place):
+    async with as_node(database) as dsn:
+        await take_over_from_frozen_writer(dsn, chain, monkeypatch, *place)
 
 
 @pytest.mark.asyncio

@@ -15,7 +15,13 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from bitnexus.node.runtime import checkpointer as module
-from tests.node.runtime.checkpointers import all_of, compared, make_checkpointer, running
+from tests.node.runtime.checkpointers import (
+    all_of,
+    compared,
+    make_checkpointer,
+    running,
+    take_over_from_frozen_writer,
+)
 from tests.programs import require_program
 from tests.support.waiting import until
 
@@ -90,6 +96,11 @@ async def test_nodes_copy_through_a_transaction_pooler(database, chain, monkeypa
             assert (0,) == connection.execute(changed).fetchone()
     assert all_of(chain).transactions == sum(node.rows for node in nodes)
     assert [0, 0, 0] == [node.errors for node in nodes]
+
+
+async def test_frozen_writer_is_replaced_through_a_pooler(database, chain, monkeypatch):
+    with pooled(database, "transaction") as dsn:
+        await take_over_from_frozen_writer(dsn, chain, monkeypatch, psycopg.AsyncCopy, "write")
 
 
 async def test_a_statement_pooler_is_refused_with_its_remedy(database, chain):
