@@ -47,6 +47,7 @@ from bitnexus.storage.postgres.schema import (
     CheckpointSchemaError,
     MissingPrivilegeError,
     OutdatedViewsError,
+    check_row_security,
     grant,
     has_accounts,
     has_payments,
@@ -308,6 +309,9 @@ class CheckpointStore:
                 await _copy_transactions(cursor, blocks)
                 if decided := [block for block in blocks if has_decisions(block.transactions)]:
                     await _copy_decisions(cursor, decided)
+        except errors.FeatureNotSupported:
+            await check_row_security(self.connection)
+            raise
         except errors.IntegrityError as error:
             raise CheckpointMismatchError(blocks[0].index, _one_line(error)) from error
         except (errors.DataError, OverflowError, InvalidTransactionError) as error:

@@ -28,7 +28,7 @@ from bitnexus.storage.postgres.schema import (
     installed_version,
 )
 from tests.node.money_cases import CASES, ONE_OF_EACH_CURRENCY
-from tests.storage.postgres.copies import as_node, fetch
+from tests.storage.postgres.copies import as_node, execute, fetch
 from tests.support.manual import text_of
 from tests.support.waiting import until
 
@@ -391,3 +391,25 @@ async def test_grants_are_refused_for_the_owner_and_for_a_missing_role(database)
         await prepare(database, role="nobody")
     with pytest.raises(CheckpointSchemaError, match="'postgres' owns the tables"):
         await prepare(database, role="postgres")
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("table", ["blocks", "transactions", "decisions", "entries"])
+async def test_prepare_refuses_a_role_that_is_subject_to_row_level_security(database, table):
+    async with as_node(database):
+        await prepare(database, role=None, chain_format=4)
+        execute(database, f"ALTER TABLE bitnexus.{table} ENABLE ROW LEVEL SECURITY")
+        with pytest.raises(CheckpointSchemaError, match=f"bitnexus.{table}.* BYPASSRLS") as raised:
+            await prepare(database, role="a node's")
+        execute(database, str(raised.value).rpartition("run: ")[2])
+        await prepare(database, role="a node's")
+
+
+@pytest.mark.asyncio
+async def test_row_level_security_after_prepare_raises_an_alarm_with_the_remedy(database, chain):
+    async with as_node(database) as dsn:
+        execute(database, "ALTER TABLE bitnexus.blocks ENABLE ROW LEVEL SECURITY")
+        alarm = (await copy_all(dsn, chain)).alarm.text
+        assert alarm.endswith('run: ALTER ROLE "a node\'s" BYPASSRLS;')
+        execute(database, alarm.rpartition("run: ")[2])
+        assert None is (await copy_all(dsn, chain)).alarm
