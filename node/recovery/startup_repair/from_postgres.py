@@ -5,7 +5,8 @@ Import this module lazily, because importing psycopg takes a sixth of a node's s
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import asyncio
+from typing import TYPE_CHECKING, Final
 
 import psycopg
 
@@ -18,17 +19,24 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
 
+BLOCK_TIMEOUT_S: Final = 30.0
+"""The time limit for one block, so that a hung server does not keep a repair from other sources."""
+
 _log = get_logger("repairs")
 
 
 async def read_archive(dsn: str, indexes: Sequence[int], offer: Callable[[Block], object]) -> None:
     """Read blocks from PostgreSQL and pass each to `offer`, which verifies it. Log failures."""
     try:
-        async with await open_checkpoints(dsn) as store:
+        async with asyncio.timeout(BLOCK_TIMEOUT_S) as limit, await open_checkpoints(dsn) as store:
             for index in indexes:
+                limit.reschedule(asyncio.get_running_loop().time() + BLOCK_TIMEOUT_S)
                 try:
                     offer(await stored_block(store, index))
                 except StoredBlockError as error:  # the next block may still be intact
                     _log.warning("archive_has_not_got_it", block=index, error=str(error))
     except (CheckpointError, psycopg.Error) as error:
         _log.warning("archive_unusable", error=str(error))
+    except TimeoutError:
+        error_text = f"PostgreSQL returned no block within {BLOCK_TIMEOUT_S:g} s"
+        _log.warning("archive_unusable", error=error_text)

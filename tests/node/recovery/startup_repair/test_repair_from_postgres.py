@@ -1,5 +1,6 @@
 """Blocks that no member still has are restored from PostgreSQL."""
 
+import asyncio
 import shutil
 
 import msgspec
@@ -14,6 +15,7 @@ from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.postgres.read import stored_block
 from tests.node.real_nodes import cluster_folders
 from tests.node.recovery.startup_repair.stage import damage, quiet, record, rows_of
+from tests.storage.postgres.copies import copy_blocks
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.postgres
@@ -109,3 +111,33 @@ async def test_a_forged_row_in_postgresql_hides_no_other_block(tmp_path, databas
         assert sound == (await node.block(sound)).index
         with pytest.raises(DamagedBlockError):
             await node.block(bad)
+
+
+@pytest.mark.asyncio
+async def test_read_from_a_hung_postgresql_ends(database, chain, monkeypatch):
+    """Otherwise the node would never try the backup repository, or its peers during a start."""
+    monkeypatch.setattr(archive, "BLOCK_TIMEOUT_S", 0.2)
+    await copy_blocks(database, chain.blocks)
+    offered = []
+    with psycopg.connect(database) as connection:
+        connection.execute("LOCK bitnexus.blocks")
+        async with asyncio.timeout(15):
+            await archive.read_archive(database, [0], offered.append)
+    assert [] == offered
+
+
+@pytest.mark.asyncio
+async def test_each_block_from_postgresql_has_its_own_timeout(database, chain, monkeypatch):
+    chain.grow(blocks=3)
+    await copy_blocks(database, chain.blocks)
+    loop, offered = asyncio.get_running_loop(), []
+    real_time = loop.time
+    step_s = 0.6 * archive.BLOCK_TIMEOUT_S
+
+    async def slow_read(store, index):
+        monkeypatch.setattr(loop, "time", lambda: real_time() + (index + 1) * step_s)
+        return await stored_block(store, index)
+
+    monkeypatch.setattr(archive, "stored_block", slow_read)
+    await archive.read_archive(database, range(4), offered.append)
+    assert [0, 1, 2, 3] == [block.index for block in offered]
