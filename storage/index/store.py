@@ -653,9 +653,12 @@ def _writers(
 
 
 def remove_index(path: Path) -> None:
-    """Delete the index directory, or a file at its path, if either exists."""
+    """Delete the index directory, or a file or symbolic link at its path, if any exists.
+
+    A link's target stays, because it may hold other files, or the index of a copied node.
+    """
     try:
-        if path.is_dir():
+        if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path)
         else:
             path.unlink(missing_ok=True)

@@ -134,6 +134,17 @@ async def test_running_process_repairs_its_index_automatically(tmp_path):
         assert status.state is TransactionState.COMMITTED
 
 
+@pytest.mark.asyncio
+async def test_damaged_index_behind_a_symbolic_link_is_rebuilt(tmp_path):
+    config, blocks = recorded(tmp_path)
+    target = config.index_dir.rename(tmp_path / "another volume")
+    config.index_dir.symlink_to(target)
+    (target / "data.mdb").write_bytes(b"damaged" * 4096)
+    (target / "unrelated").touch()
+    await expect_committed(config, blocks)
+    assert (target / "unrelated").exists()
+
+
 async def expect_committed(config, blocks):
     """Start a node and check that it finds each block's transaction by id."""
     async with Node(config) as node:
