@@ -1,7 +1,8 @@
 """Stores a repository's objects in an S3 bucket, with listings, reads and conditional writes only.
 
 obstore takes the endpoint, the region and the credentials from the `AWS_*` environment variables.
-It retries throttled requests, server errors and broken connections with exponential backoff.
+It retries throttled requests, server errors and some broken connections with exponential backoff.
+`_Retries` adds the transient errors that obstore treats as final. Every request is safe to repeat.
 """
 
 from __future__ import annotations
@@ -32,6 +33,12 @@ RETRIES: Final[RetryConfig] = {
     "backoff": {"init_backoff": timedelta(milliseconds=100), "max_backoff": timedelta(seconds=10)},
 }
 _REQUEST_TIMEOUT: Final = timedelta(minutes=2)
+"""The time limit until a response begins, and for each pause in its body."""
+_TOTAL_TIMEOUT: Final = timedelta(days=1)
+"""obstore cannot disable its limit for a whole download, which must not end a slow download."""
+_TRANSIENT: Final = re.compile(r"HTTP error: |<Code>RequestTimeout</Code>|409 Conflict")
+"""A failed connection, a request that arrived too slowly, or a concurrent upload of one name."""
+_RETRIED: Final = re.compile(r", after (\d+) retries")
 _MAX_DETAIL: Final = 400
 """The character limit of an error. A proxy may respond with a whole web page."""
 _ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
@@ -57,7 +64,11 @@ class S3Objects:
             prefix=prefix or None,
             # Buckets with Object Lock require a checksum.
             checksum_algorithm="SHA256",
-            client_options={"allow_http": is_plain, "timeout": _REQUEST_TIMEOUT},
+            client_options={
+                "allow_http": is_plain,
+                "read_timeout": _REQUEST_TIMEOUT,
+                "timeout": _TOTAL_TIMEOUT,
+            },
         )
         with self._errors():
             self._store = self._open(retry_config=RETRIES)
@@ -72,25 +83,45 @@ class S3Objects:
 
     def names(self, directory: str, after: str = "") -> Iterator[str]:
         """Yield the names under `directory`. A page is requested only when it is needed."""
+        seen: set[str] = set()  # a retry starts again, because some stores list in any order
+        retries = _Retries()
         with self._errors():
-            for page in self._store.list(directory or None, offset=after or None, chunk_size=100):
-                for entry in page:
-                    # Consoles create an empty object for a directory.
-                    if entry["size"] or entry["path"].endswith((".json", ".zst")):
-                        yield entry["path"]
+            while True:
+                try:
+                    for name in self._list(directory, after):
+                        if name not in seen:
+                            seen.add(name)
+                            yield name
+                except BaseError as error:
+                    retries.pause_or_raise(error)
+                else:
+                    return
+
+    def _list(self, directory: str, after: str) -> Iterator[str]:
+        for page in self._store.list(directory or None, offset=after or None, chunk_size=100):
+            for entry in page:
+                # Consoles create an empty object for a directory.
+                if entry["size"] or entry["path"].endswith((".json", ".zst")):
+                    yield entry["path"]
 
     def read(self, name: str) -> bytes | None:
         """Return an object, or None if it does not exist."""
-        content = bytearray()
+        retries = _Retries()
         with self._errors():
-            try:
-                response = self._store.get(name)
-            except FileNotFoundError:
-                return None
-            for chunk in response.stream(min_chunk_size=1 << 20):
-                content += chunk
-                if len(content) > MAX_OBJECT_BYTES:
-                    break
+            while True:
+                try:
+                    return self._download(name)
+                except FileNotFoundError:
+                    return None
+                except BaseError as error:
+                    retries.pause_or_raise(error)
+
+    def _download(self, name: str) -> bytes:
+        content = bytearray()
+        for chunk in self._store.get(name).stream(min_chunk_size=1 << 20):
+            content += chunk
+            if len(content) > MAX_OBJECT_BYTES:
+                break
         return bytes(content)
 
     def create(self, name: str, content: bytes) -> bool:
@@ -98,7 +129,10 @@ class S3Objects:
         with self._errors():
             try:
                 self._put_new(name, content)
-            except AlreadyExistsError:
+            except AlreadyExistsError as error:
+                if "409 Conflict" in str(error):  # the other upload may still fail
+                    detail = f"{self._location}: another upload of {name} does not end"
+                    raise RepositoryUnavailableError(detail) from error
                 return False
             except PermissionDeniedError:
                 # A bucket that forbids overwriting may respond with 403 instead of 412.
@@ -108,21 +142,18 @@ class S3Objects:
         return True
 
     def _put_new(self, name: str, content: bytes) -> None:
-        """Upload an object. Raises AlreadyExistsError only if it exists.
+        """Upload an object. Raises AlreadyExistsError for 412, and for a 409 that persists.
 
-        S3 responds with 409 while another upload of the same name is in progress. obstore reports
-        that as an existing object, but the other upload may still fail.
+        S3 responds with 409 while another upload of the same name is in progress.
         """
-        for attempt in range(RETRIES["max_retries"]):
+        retries = _Retries()
+        while True:
             try:
                 self._store.put(name, content, mode="create", use_multipart=False)
-            except AlreadyExistsError as error:
-                if "409 Conflict" not in str(error):
-                    raise
-                time.sleep(2**attempt * RETRIES["backoff"]["init_backoff"].total_seconds() / 2)
+            except BaseError as error:
+                retries.pause_or_raise(error)
             else:
                 return
-        raise RepositoryUnavailableError(f"{self._location}: another upload of {name} does not end")
 
     @contextmanager
     def _errors(self) -> Iterator[None]:
@@ -133,6 +164,26 @@ class S3Objects:
             found = _S3_ERROR.search(text)
             detail = " ".join((text if found is None else f"{found[1]}: {found[2]}").split())
             raise RepositoryUnavailableError(f"{self._location}: {detail[:_MAX_DETAIL]}") from error
+
+
+class _Retries:
+    """The retries of one operation, which share the limits in `RETRIES` with obstore's retries."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._deadline_s = time.monotonic() + RETRIES["retry_timeout"].total_seconds()
+
+    def pause_or_raise(self, error: BaseError) -> None:
+        """Sleep before the next attempt. Raise `error` if it is permanent or a limit is reached."""
+        retried = _RETRIED.search(str(error))
+        self._count += 1 + (int(retried[1]) if retried else 0)
+        # A slow transfer can outlast the deadline, so the first failure is always retried.
+        is_late = self._count > 1 and time.monotonic() > self._deadline_s
+        if not _TRANSIENT.search(str(error)) or self._count > RETRIES["max_retries"] or is_late:
+            raise error
+        backoff = RETRIES["backoff"]
+        pause = min(2 ** (self._count - 1) * backoff["init_backoff"], backoff["max_backoff"])
+        time.sleep(pause.total_seconds())
 
 
 def _clean_environment(location: str) -> None:

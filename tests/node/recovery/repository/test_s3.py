@@ -3,6 +3,9 @@
 import itertools
 import os
 import re
+import socket
+import struct
+import threading
 from datetime import timedelta
 from types import SimpleNamespace
 
@@ -29,26 +32,91 @@ def is_listing(path):
     return "list-type" in path
 
 
+def reset(request):
+    request.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    os.close(request.connection.detach())
+
+
+def send_head(request):
+    """Send the real response without its body, and return that body."""
+    status, headers, body = request.forward()
+    request.send_response_only(status)
+    for name, value in headers:
+        if name.lower() in {"etag", "last-modified"}:
+            request.send_header(name, value)
+    request.send_header("Content-Length", str(len(body)))
+    request.end_headers()
+    return body
+
+
+def cut_body(request):
+    if request.command == "GET" and request.forward()[0] == 200:
+        request.wfile.write(send_head(request)[:-1])
+
+
 @pytest.mark.parametrize(
     "fault",
     [
-        s3_error(503, "SlowDown"),
-        s3_error(429, "TooManyRequests"),
-        s3_error(500, "InternalError"),
-        None,
+        pytest.param(lambda _: s3_error(503, "SlowDown"), id="slow-down"),
+        pytest.param(lambda _: s3_error(429, "TooManyRequests"), id="too-many-requests"),
+        pytest.param(lambda _: s3_error(500, "InternalError"), id="internal-error"),
+        pytest.param(lambda _: s3_error(400, "RequestTimeout"), id="request-timeout"),
+        pytest.param(lambda _: None, id="closed-connection"),
+        pytest.param(reset, id="reset"),
+        pytest.param(cut_body, id="cut-body"),
     ],
-    ids=["slow-down", "too-many-requests", "internal-error", "closed-connection"],
 )
 def test_every_request_is_retried(s3, member_chain, node_at, tmp_path, fault):
     counters = {}
 
     def fail_every_other_attempt(request):
         counter = counters.setdefault((request.command, request.path), itertools.count())
-        return request.forward() if next(counter) % 2 else fault
+        return request.forward() if next(counter) % 2 else fault(request)
 
     s3.respond = fail_every_other_attempt
     assert 31 == back_up(node_at(30), s3.location)["new_blocks"]
     assert bytes_of(member_chain.blocks) == restored(s3.location, tmp_path / "new")
+
+
+@pytest.mark.parametrize("fault", [reset, lambda _: s3_error(409, "ConditionalRequestConflict")])
+def test_retries_of_an_upload_are_limited(s3, fault):
+    s3.respond = fault
+    with pytest.raises(RepositoryUnavailableError):
+        open_repository(s3.location).objects.create("name", b"content")
+    assert 1 + s3_module.RETRIES["max_retries"] == len(s3.requests)
+
+
+def test_a_listing_that_is_retried_yields_each_name_once(s3):
+    objects, names = open_repository(s3.location).objects, [f"{n:03}" for n in range(102)]
+    for name in names:
+        objects.create(name, b"content")
+    s3.requests.clear()
+    s3.respond = lambda request: (
+        s3_error(400, "RequestTimeout")
+        if len(s3.requests) == 2
+        else request.forward_unsigned(query="&max-keys=101")
+    )
+    assert names == list(objects.names(""))
+
+
+def test_a_download_may_be_slow_but_not_silent(s3, monkeypatch):
+    open_repository(s3.location).objects.create("name", content := bytes(15))
+    monkeypatch.setattr(s3_module, "_REQUEST_TIMEOUT", timedelta(seconds=1))
+    monkeypatch.setitem(s3_module.RETRIES, "retry_timeout", timedelta(0))
+    is_over = threading.Event()
+
+    def stall_then_trickle(request):
+        pause_s = None if len(s3.requests) == 1 else 0.1
+        for byte in send_head(request):
+            if not is_over.wait(pause_s):
+                request.wfile.write(bytes([byte]))
+
+    s3.requests.clear()
+    s3.respond = stall_then_trickle
+    try:
+        assert content == open_repository(s3.location).objects.read("name")
+    finally:
+        is_over.set()
 
 
 def test_an_upload_whose_response_is_lost_is_not_repeated(s3, member_chain, node_at, tmp_path):
