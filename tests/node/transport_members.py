@@ -198,7 +198,8 @@ class Connection:
 class Relay:
     """A network between two members, whose connections can be cut or can all fall silent."""
 
-    def __init__(self, target):
+    def __init__(self, target, *, round_trip_s=0.0):
+        self._delay_s = round_trip_s / 2
         self._host, self._port = target.split(":")
         self._flowing = asyncio.Event()
         self._flowing.set()
@@ -239,9 +240,17 @@ class Relay:
             while data := await source.read(65_536):
                 await self._flowing.wait()
                 connection.carried_bytes += len(data)
-                sink.write(data)
+                if self._delay_s:
+                    asyncio.get_running_loop().call_later(self._delay_s, _deliver, sink, data)
+                else:
+                    sink.write(data)
                 await sink.drain()
         connection.cut()
+
+
+def _deliver(sink, data):
+    if not sink.is_closing():
+        sink.write(data)
 
 
 def unknown_member():

@@ -314,3 +314,13 @@ async def test_reconnect_is_retried_when_descriptors_run_out(members, monkeypatc
     back.meet(first)
     assert second.id == await soon(first.ups.get())
     assert first.failures.empty()
+
+
+@pytest.mark.asyncio
+async def test_members_connect_over_a_round_trip_of_600_ms(members):
+    first, second = await members.open(), await members.open()
+    async with Relay(second.address, round_trip_s=0.6) as relay:
+        first.transport.set_peers({second.id: relay.address})
+        second.meet(first)
+        assert second.id == await soon(first.ups.get())
+        await only_message_is_from(second, first)
