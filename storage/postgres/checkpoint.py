@@ -47,6 +47,7 @@ from bitnexus.storage.postgres.schema import (
     CheckpointSchemaError,
     MissingPrivilegeError,
     OutdatedViewsError,
+    check_row_security,
     grant,
     has_accounts,
     has_payments,
@@ -226,6 +227,12 @@ class CheckpointStore:
             if _STATEMENT_POOLING in str(error):
                 raise PoolerError from error
             raise
+        except (ValueError, errors.Error) as error:
+            # If a session ends behind a pooler, the server and the pooler each send an error.
+            # psycopg expects a single result, and raises ValueError or InternalError.
+            if self.connection.broken:
+                raise OperationalError("the connection was lost during a transaction") from error
+            raise
 
     async def ensure_schema(self) -> None:
         """Create the tables, or migrate them to the version for chain format 1.
@@ -302,6 +309,9 @@ class CheckpointStore:
                 await _copy_transactions(cursor, blocks)
                 if decided := [block for block in blocks if has_decisions(block.transactions)]:
                     await _copy_decisions(cursor, decided)
+        except errors.FeatureNotSupported:
+            await check_row_security(self.connection)
+            raise
         except errors.IntegrityError as error:
             raise CheckpointMismatchError(blocks[0].index, _one_line(error)) from error
         except (errors.DataError, OverflowError, InvalidTransactionError) as error:
