@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from bitnexus.consensus.block import Tip
+from bitnexus.consensus.block import HASH_BYTES, Tip
 from bitnexus.consensus.merkle import leaf_hash, node_hash, verify_consistency, verify_inclusion
 from bitnexus.storage.chain.history import compact_range, consistency, inclusion
 from bitnexus.storage.chain.rows import NODE, verified_header
@@ -83,7 +83,8 @@ class StoredTree:
 
         def stored(level: int, position: int) -> bytes:
             if level > 0:
-                return txn.get(NODE.pack(level, position), db=nodes) or b""
+                node = txn.get(NODE.pack(level, position), b"", db=nodes)
+                return node if len(node) == HASH_BYTES else bytes(HASH_BYTES)
             if position == known[0]:
                 return leaf_hash(known[1])
             return leaf_hash(verified_header(position, self._read_header(txn, position)).hash)

@@ -143,7 +143,7 @@ def tree_reads(store):
     ]
 
 
-@pytest.mark.parametrize("change", [flip(0), drop])
+@pytest.mark.parametrize("change", [flip(0), drop, lambda node: node[1:]])
 @pytest.mark.parametrize(("level", "position"), [(1, 0), (1, 1), (1, 2), (2, 0), (2, 1)])
 def test_one_damaged_tree_node_fails_no_read(stored, path, opened, level, position, change):
     with closing(open_store(path)) as store:
