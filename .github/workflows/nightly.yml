@@ -18,6 +18,7 @@ jobs:
           - soak
           - chaos
           - disasters
+          - disk-faults
           - client-faults
           - all-packages
           - thorough-tests

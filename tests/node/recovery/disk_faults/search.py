@@ -57,6 +57,7 @@ def search(trial, faults):
                 done += 1
         child.join()
         assert child.exitcode <= 0, f"{trial.name}: fault {done}, {faults[done]} raised an error"
+        assert child.exitcode != -signal.SIGVTALRM, f"{trial.name}: {faults[done]} has hung"
         if child.exitcode:
             findings.outcomes[faults[done].kind, faults[done].place, "signal"] += 1
     return findings

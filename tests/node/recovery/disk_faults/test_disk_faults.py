@@ -37,7 +37,9 @@ def outcomes_of(findings):
 
 def lost_meta_write(saved):
     """Return the fault that undoes the last write of a meta page."""
-    ids = [saved.file.content[page * PAGE_BYTES + TRANSACTION_OFFSET :][:8][::-1] for page in (0, 1)]
+    ids = [
+        saved.file.content[page * PAGE_BYTES + TRANSACTION_OFFSET :][:8][::-1] for page in (0, 1)
+    ]
     page = ids.index(max(ids))
     return Fault("stale", page * PAGE_BYTES, saved.file.earlier[page][-1], "meta")
 
