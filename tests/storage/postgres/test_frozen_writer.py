@@ -76,3 +76,10 @@ async def test_role_that_may_not_terminate_the_holder_reports_the_remedy(databas
             remedy = rf"SELECT pg_terminate_backend\({holder.info.backend_pid}\)"
             with pytest.raises(CheckpointError, match=remedy):
                 await check()
+
+
+async def test_role_that_may_not_read_the_sessions_keeps_waiting(database):
+    async with as_node(database) as dsn:
+        execute(database, "REVOKE SELECT ON pg_stat_activity FROM PUBLIC")
+        async with watched_holder(database, dsn) as (_, check):
+            assert await check() is None
