@@ -40,18 +40,20 @@ from bitnexus.node.keys.identity import Identity, load_identity, mark_used
 from bitnexus.node.peers.disk_ids import DISK_IDS_FILE
 from bitnexus.node.recovery.bootstrap import Bootstrap, load_bootstrap, remembers
 from bitnexus.node.recovery.repository.errors import NotInRepositoryError
-from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE
+from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE, is_small
 from bitnexus.node.system.files.damaged_blocks import load_damaged
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
 from bitnexus.node.system.files.recovery_marker import Marker, save_marker
 from bitnexus.node.system.files.saved_alarms import ALARMS_DIRECTORY, clear_alarms, load_alarms
 from bitnexus.node.system.files.staged import require_empty_directory, staged_directory
+from bitnexus.storage.chain.last_write import check_pages
 from bitnexus.storage.chain.salvage import KnownMembership
 from bitnexus.storage.chain.sealers import check_signed
 from bitnexus.storage.chain.store import ChainStore
-from bitnexus.storage.errors import DamagedBlockError, StoreMissingError
+from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError, StoreMissingError
 from bitnexus.storage.index.store import remove_index
+from bitnexus.storage.lmdb.environment import has_environment
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -233,6 +235,8 @@ def _check_alarms(data_dir: Path, *, defers: bool) -> None:
 @contextmanager
 def _own_chain(config: NodeConfig, genesis: Genesis, *, is_confirmed: bool) -> Iterator[ChainStore]:
     try:
+        if has_environment(config.chain_dir):
+            check_pages(config.chain_dir, everything=is_small(config.chain_dir))
         chain = ChainStore.open(
             config.chain_dir,
             genesis=genesis_block(genesis),
@@ -246,6 +250,12 @@ def _own_chain(config: NodeConfig, genesis: Genesis, *, is_confirmed: bool) -> I
             "pass --from-backup"
         )
         raise CommandError(detail, ExitCode.CONFIG) from error
+    except DamagedStoreError as error:
+        detail = (
+            f"{error}. Start the node, which rebuilds the store, stop it and repeat this command. "
+            "If the node cannot start, recover another node or pass --from-backup"
+        )
+        raise CommandError(detail, ExitCode.CORRUPT) from error
     with closing(chain):
         yield chain
 

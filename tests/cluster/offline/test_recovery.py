@@ -53,6 +53,19 @@ def survivor(tmp_path):
     return settle(tmp_path, member_chain, 2, committed=2)
 
 
+@pytest.mark.parametrize("page", [0, 1])
+def test_a_store_that_shows_an_older_write_is_refused(survivor, page):
+    """A flipped transaction id selects the previous write, which may lack a committed block."""
+    file = survivor.folder / "chain" / "data.mdb"
+    content = bytearray(file.read_bytes())
+    content[page * 4096 + 144] ^= 2
+    file.write_bytes(content)
+    result = survivor.recover("--unsafe", "--yes")
+    assert result.code == ExitCode.CORRUPT
+    assert "Start the node, which rebuilds the store" in " ".join(result.stderr.split())
+    assert file.read_bytes() == content
+
+
 def test_without_yes_nothing_is_changed(survivor):
     """The command prints the state, the possible loss, the dropped members and how to proceed."""
     result = survivor.recover("--unsafe")
