@@ -19,11 +19,16 @@ from bitnexus.storage.chain.rows import LAYOUT, NODE, NUMBER, StoredParts, verif
 from bitnexus.storage.chain.write_marker import newest_write_marker
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError, FormatVersionError
 from bitnexus.storage.lmdb.environment import FORMAT_KEY, META, verify_pages
-from bitnexus.storage.lmdb.page_check import ALL_KEYS, KeyRange, check_paths, next_roots
+from bitnexus.storage.lmdb.page_check import (
+    ALL_KEYS,
+    KeyRange,
+    check_paths,
+    next_roots,
+    unused_pages,
+)
 from bitnexus.storage.lmdb.pages import PageFile
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
     from pathlib import Path
 
     from bitnexus.consensus.block import Block
@@ -50,7 +55,8 @@ def check_pages(path: Path, *, everything: bool) -> None:
     """
     pages = PageFile(path)
     metas = pages.metas()
-    _refuse_newer(pages, metas)
+    if metas:
+        _refuse_newer(pages, metas[-1])
     newest = pages.newest_meta()
     last, before = _marker_at(pages, newest.root), _marker_at(pages, metas[0].root)
     if before is not None and (last is None or before.transaction > last.transaction):
@@ -64,46 +70,55 @@ def check_pages(path: Path, *, everything: bool) -> None:
         verify_pages(path)
 
 
-def find_unfinished_write(path: Path) -> UnfinishedWrite | None:
+def find_unfinished_write(path: Path, opened_transaction: int) -> UnfinishedWrite | None:
     """Return the write after the last commit if it is complete and changes the durable state.
 
-    Raises DamagedStoreError or StorageFailedError.
+    `opened_transaction` is the last commit according to LMDB, which takes it from the lock file
+    while another process has the store open. Raises DamagedStoreError or StorageFailedError.
     """
     pages = PageFile(path)
     newest = pages.newest_meta()
+    if opened_transaction != newest.transaction:
+        raise DamagedStoreError(path, f"the meta page of write {opened_transaction} is missing")
     last = _marker_at(pages, newest.root)
+    following = newest.transaction + 1
+    is_torn = False
     for root in next_roots(pages, newest):
+        is_torn = is_torn or pages.stray_transaction(root) == following
         marker = _marker_at(pages, root)
-        if marker is None or marker.transaction != newest.transaction + 1:
+        if marker is None or marker.transaction != following:
             continue
         if last is not None and marker.has_state_of(last):
             continue
         blocks = _new_blocks(pages, root, marker, newest.root)
         if blocks is not None:
             return UnfinishedWrite(marker, blocks)
+        is_torn = True
+    # A misdirected meta page proves that the write was complete until that page overwrote a part.
+    if is_torn and following in map(pages.stray_transaction, unused_pages(pages, newest)):
+        raise DamagedStoreError(path, f"the meta page of write {following} is at a wrong place")
     return None
 
 
-def _refuse_newer(pages: PageFile, metas: Sequence[Meta]) -> None:
+def _refuse_newer(pages: PageFile, meta: Meta) -> None:
     """Raise FormatVersionError for a newer format, whose rows this release cannot validate.
 
-    The version has no checksum. If only the last write has the newer version, and that write has
-    neither a newer marker nor a newer switch block, the version is damaged instead.
+    The version has no checksum. A release that raises the version must also write a newer switch
+    block or a newer marker. Without either, the version is damaged instead.
     """
-    versions = [_stored_format(pages, meta) for meta in metas]
-    if not metas or versions[-1] <= LAYOUT.newest_version:
+    version = _stored_format(pages, meta)
+    if version <= LAYOUT.newest_version:
         return
-    marker = _marker_at(pages, metas[-1].root)
+    marker = _marker_at(pages, meta.root)
     is_known = (
-        versions[0] <= LAYOUT.newest_version
-        and marker is not None
-        and marker.transaction == metas[-1].transaction
-        and (switched := _format_of_blocks(pages, metas[-1].root, marker)) is not None
+        marker is not None
+        and marker.transaction == meta.transaction
+        and (switched := _format_of_blocks(pages, meta.root, marker)) is not None
         and switched <= LAYOUT.newest_version
     )
     if not is_known:
         expected = str(LAYOUT.newest_version)
-        raise FormatVersionError(pages.directory, found=str(versions[-1]), expected=expected)
+        raise FormatVersionError(pages.directory, found=str(version), expected=expected)
 
 
 def _stored_format(pages: PageFile, meta: Meta) -> int:

@@ -56,7 +56,7 @@ from bitnexus.storage.lmdb.environment import (
     sync_directory,
 )
 from bitnexus.storage.lmdb.free_space import check_free
-from bitnexus.storage.lmdb.pages import LEAF, PageFile
+from bitnexus.storage.lmdb.pages import LEAF, META_PAGE, PageFile
 from bitnexus.storage.lmdb.progress import reporting_progress
 from bitnexus.storage.sorted_runs.runs import KEY_BYTES
 from bitnexus.storage.sorted_runs.temporary import TemporaryTable
@@ -338,8 +338,14 @@ class Salvage:
         """Index all candidate header and body rows, and return the last write's marker."""
         markers: list[WriteMarker] = []
         marker_keys = {key for _, key in WRITE_MARKER_ROWS}
+        roots = {meta.root for meta in self._pages.metas()}
+        strays: set[int | None] = set()
         for page in range(self._pages.count):
-            if self._pages.flags(page) != LEAF:
+            own, kind = self._pages.header(page)
+            if kind == META_PAGE:
+                strays.add(self._pages.stray_transaction(page))
+            # One misdirected write can displace both copies of the marker, and one is in a root.
+            if kind != LEAF or (own != page and roots.isdisjoint((own, page))):
                 continue
             for position, item in enumerate(self._pages.items(page)):
                 if item.key in marker_keys:
@@ -347,9 +353,11 @@ class Salvage:
                     markers += [] if marker is None else [marker]
                 elif len(item.key) == NUMBER.size:
                     self._note(page << _POSITION_BITS | position, item)
-        return self._last(markers)
+        return self._last(markers, strays)
 
-    def _last(self, markers: Sequence[WriteMarker]) -> WriteMarker:
+    def _last(
+        self, markers: Sequence[WriteMarker], strays: Container[int | None] = ()
+    ) -> WriteMarker:
         """Select the last write's marker, assuming that at most one page is damaged.
 
         The two meta pages belong to the last two writes. If one meta page is invalid or has an
@@ -357,6 +365,8 @@ class Salvage:
         newer marker may come from an interrupted write and counts only if its last block exists.
         Damage to the newer meta page and to all copies of the last marker looks like a single
         fault, and the previous marker is then wrongly accepted.
+
+        `strays` has the transaction ids of the meta pages that were written to a wrong place.
         """
         metas = self._pages.metas()
         in_use = [_write_marker_of(self._pages, meta) for meta in metas]
@@ -376,6 +386,8 @@ class Salvage:
             beyond = [marker.transaction - number for number in written]
             if in_a_row and max(written) > marker.transaction:
                 break  # the last write's marker is lost
+            if marker.transaction in strays and not {1, 2}.isdisjoint(beyond):
+                return marker
             is_cut_short = in_a_row and max(written) < marker.transaction
             is_there = self._header(marker.last_index, marker.last_hash) is not None
             if not {0, 1}.isdisjoint(beyond) and (is_there or not is_cut_short):

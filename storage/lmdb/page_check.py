@@ -91,6 +91,13 @@ def next_roots(pages: PageFile, meta: Meta) -> list[int]:
     return [*oldest[-1:], meta.last_page + 1]
 
 
+def unused_pages(pages: PageFile, meta: Meta) -> Iterator[int]:
+    """Yield every page that the write after `meta` may have used. Raises DamagedStoreError."""
+    for numbers in _Walk(pages).free_lists(meta):
+        yield from numbers
+    yield from range(meta.last_page + 1, pages.count)
+
+
 class _Walk:
     """Descends the trees of one file, and records the pages that they use."""
 

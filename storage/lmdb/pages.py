@@ -154,6 +154,14 @@ class PageFile:
         )
         return Meta(free, main, last_page, transaction) if is_valid else None
 
+    def stray_transaction(self, number: int) -> int | None:
+        """Return the transaction id of a meta page that was written to this page by mistake."""
+        own, kind = self.header(number)
+        if kind != META_PAGE or own == number:
+            return None
+        magic, *_, transaction = _META.unpack_from(self.raw, number * self.page_bytes + _PAGE.size)
+        return int(transaction) if magic == _MAGIC and own == transaction & 1 else None
+
     def metas(self) -> list[Meta]:
         """Return the valid meta pages, oldest first."""
         return sorted(filter(None, map(self.meta, (0, 1))), key=lambda meta: meta.transaction)
@@ -171,10 +179,15 @@ class PageFile:
 
     def flags(self, number: int) -> int:
         """Return a page's type flags, or 0 if it is out of range or has the wrong page number."""
+        own, flags = self.header(number)
+        return flags if own == number else 0
+
+    def header(self, number: int) -> tuple[int, int]:
+        """Return the page number and the flags in a page's header, or zeros beyond the file."""
         if not 0 <= number < self.count:
-            return 0
-        found, _, flags, _, _ = _PAGE.unpack_from(self.raw, number * self.page_bytes)
-        return int(flags) if found == number else 0
+            return 0, 0
+        own, _, flags, _, _ = _PAGE.unpack_from(self.raw, number * self.page_bytes)
+        return own, flags
 
     def items(self, number: int) -> Iterator[Item]:
         """Yield the items of a leaf page, skipping any that extend beyond the page."""

@@ -176,7 +176,8 @@ class SavedChain:
         first = fault.offset // PAGE_BYTES
         if fault.kind == "cut":
             return first <= min(self._marker_pages)
-        return self._marker_pages == {first}
+        missed = fault.lost_write.offset // PAGE_BYTES if fault.lost_write else first
+        return self.case == "0.12.0" and self._marker_pages <= {first, missed}
 
 
 class ChainTrial:

@@ -11,9 +11,9 @@ SECTOR_BYTES = 512
 META_BYTES = 152
 HEADER_BYTES = 16
 NODE_BYTES = 8
-KINDS = ("structure", "flip", "sector", "misplaced", "stale", "cut")
-"""A flip in LMDB's own structures, a flip anywhere, a zeroed sector, a page at the wrong place, a
-page with its earlier content, and a shortened file."""
+KINDS = ("structure", "flip", "sector", "misplaced", "misdirected", "stale", "cut")
+"""A flip in LMDB's own structures, a flip anywhere, a zeroed sector, a copy of a page at the wrong
+place, a write that reaches only the wrong place, a lost write, and a shortened file."""
 
 
 class Fault(NamedTuple):
@@ -24,15 +24,20 @@ class Fault(NamedTuple):
     data: bytes | None
     place: str
     """The kind of the damaged page."""
+    lost_write: "Fault | None" = None
+    """The effect on the page that a misdirected write has missed."""
 
     def applied_to(self, content):
+        if self.lost_write is not None:
+            content = self.lost_write.applied_to(content)
         if self.data is None:
             return content[: self.offset]
         return content[: self.offset] + self.data + content[self.offset + len(self.data) :]
 
     def __str__(self):
         page, within = divmod(self.offset, PAGE_BYTES)
-        return f"{self.kind} at byte {within} of page {page} ({self.place})"
+        text = f"{self.kind} at byte {within} of page {page} ({self.place})"
+        return text if self.lost_write is None else f"{text} and {self.lost_write}"
 
 
 class RecordedFile:
@@ -84,6 +89,8 @@ class RecordedFile:
         elif kind == "misplaced":
             source = random.randrange(0, len(self.content), PAGE_BYTES)
             data = self.content[source : source + size].ljust(size, b"\0")
+        elif kind == "misdirected":
+            return self.misdirect(self._draw_page(random), page)
         elif kind == "stale":
             data = random.choice((self.earlier[page][-1], random.choice(self.earlier[page])))
         elif kind == "cut":
@@ -91,6 +98,17 @@ class RecordedFile:
         else:
             return self.flip(random, start + random.randrange(size), "flip")
         return Fault(kind, start, data, self._place(start))
+
+    def lose_write(self, page):
+        """Return the loss of the last write to a page."""
+        start = page * PAGE_BYTES
+        data = self.earlier[page][-1][: len(self.content) - start]
+        return Fault("stale", start, data, self._place(start))
+
+    def misdirect(self, page, target):
+        """Return the fault in which the last write to `page` goes to `target`."""
+        data, start = self.content[page * PAGE_BYTES :][:PAGE_BYTES], target * PAGE_BYTES
+        return Fault("misdirected", start, data, self._place(start), self.lose_write(page))
 
     def _draw_page(self, random):
         by_place = defaultdict(list)

@@ -14,22 +14,15 @@ from bitnexus.storage.errors import WrongClusterError
 from bitnexus.storage.index import account_snapshot
 from tests.node.recovery.disk_faults.faults import RecordedFile
 
-REFUSALS = (
-    ConfigError,
-    GenesisError,
-    IdentityError,
-    LostChainError,
-    WrongClusterError,
-    account_snapshot.InvalidSnapshotError,
-)
 RECOVERY_INDEX = 1_234
 COMMIT_INDEX = 5_000
 
 
 class FileTrial:
-    """`load` must return its former result, return `fallback`, or raise a typed refusal."""
+    """`load` must return its former result, return `fallback`, or raise one of `refusals`."""
 
-    def __init__(self, path, load, *fallback):
+    def __init__(self, path, load, *fallback, refusals=()):
+        self._refusals = refusals
         self.name, self.data_dir, self.file = path.name, path.parent, RecordedFile(path)
         self.file.record()
         self.file.structure = range(len(self.file.content))
@@ -43,7 +36,7 @@ class FileTrial:
         """Return the outcome, or raise an error."""
         try:
             found = self._load()
-        except REFUSALS:
+        except self._refusals:
             return "refused"
         finally:
             self.file.path.write_bytes(self.file.content)
@@ -63,8 +56,9 @@ def file_trials(saved, books):
         with closing(open_chain(config, genesis_block(bootstrap.genesis))) as chain:
             return bootstrap.identity.public_key, chain.cluster_id
 
-    yield FileTrial(config.identity_file, identities)
-    yield FileTrial(config.genesis_file, identities)
+    yield FileTrial(config.identity_file, identities, refusals=(IdentityError, LostChainError))
+    refusals = (ConfigError, GenesisError, WrongClusterError)
+    yield FileTrial(config.genesis_file, identities, refusals=refusals)
 
     disk_ids._save(directory, disk_ids._DiskIds("a" * 32, {"b" * 64: "c" * 32}))
     yield FileTrial(directory / disk_ids.DISK_IDS_FILE, lambda: disk_ids._load(directory), None)
@@ -100,4 +94,4 @@ def _snapshot_trial(path, books):
         tables, coverage = account_snapshot.read_snapshot(path, **keys)
         return [list(table.chunks()) for table in tables], coverage
 
-    return FileTrial(path, load)
+    return FileTrial(path, load, refusals=account_snapshot.InvalidSnapshotError)

@@ -9,6 +9,7 @@ import pytest
 from bitnexus.node.system.files import recovery_marker
 from bitnexus.storage.chain import last_write, store
 from bitnexus.storage.chain.write_marker import WriteMarker
+from bitnexus.storage.lmdb.pages import PageFile
 from tests.node.recovery.disk_faults.chain_trials import ChainTrial, SavedChain
 from tests.node.recovery.disk_faults.faults import KINDS, PAGE_BYTES, Fault
 from tests.node.recovery.disk_faults.file_trials import file_trials
@@ -16,8 +17,7 @@ from tests.node.recovery.disk_faults.index_trials import DateTrial, IndexTrial, 
 from tests.node.recovery.disk_faults.search import TRIALS_DIRECTORY, search
 
 ROOT_OFFSET = 128
-TRANSACTION_OFFSET = 144
-"""The places of the main database's root and of the transaction id in a meta page."""
+"""The place of the main database's root in a meta page."""
 
 
 @pytest.fixture
@@ -35,13 +35,8 @@ def outcomes_of(findings):
     return {outcome for _, _, outcome in findings.outcomes}
 
 
-def lost_meta_write(saved):
-    """Return the fault that undoes the last write of a meta page."""
-    ids = [
-        saved.file.content[page * PAGE_BYTES + TRANSACTION_OFFSET :][:8][::-1] for page in (0, 1)
-    ]
-    page = ids.index(max(ids))
-    return Fault("stale", page * PAGE_BYTES, saved.file.earlier[page][-1], "meta")
+def newer_meta_page(saved):
+    return PageFile(saved.config.chain_dir).newest_meta().transaction % 2
 
 
 def flips_in(saved, text):
@@ -64,9 +59,25 @@ def test_a_chain_keeps_its_last_state(base, seed, size):
 def test_a_lost_meta_page_loses_no_write(base, seed):
     """The seeds end with a vote, blocks, a truncation, a membership change and a commit."""
     saved = SavedChain(base, seed)
-    findings = search(ChainTrial(saved, is_large=True), [lost_meta_write(saved)])
+    findings = search(
+        ChainTrial(saved, is_large=True), [saved.file.lose_write(newer_meta_page(saved))]
+    )
     assert findings.violations == []
     assert outcomes_of(findings) == {"unchanged"}, "a crash must not cause a rebuild"
+
+
+@pytest.mark.parametrize("seed", [0, 4])
+def test_a_misdirected_page_of_the_last_write_loses_no_write(base, seed):
+    """The meta page and the main root each land on every page that LMDB interprets."""
+    saved = SavedChain(base, seed)
+    root = PageFile(saved.config.chain_dir).newest_meta().root
+    targets = [page for page, place in saved.file.places.items() if place != "overflow"]
+    faults = [
+        saved.file.misdirect(page, target)
+        for page in (newer_meta_page(saved), root)
+        for target in targets
+    ]
+    assert search(ChainTrial(saved, is_large=True), faults).violations == []
 
 
 @pytest.mark.parametrize("text", [b"changes", b"marker", b"format", b"cluster", b"hard-state"])
@@ -112,7 +123,7 @@ def test_the_search_finds_a_store_that_ignores_its_marker(base, monkeypatch):
 
 def test_the_search_finds_a_store_that_trusts_its_meta_pages(base, monkeypatch):
     trial = ChainTrial(SavedChain(base, 0), is_large=True)
-    monkeypatch.setattr(store, "find_unfinished_write", lambda _path: None)
+    monkeypatch.setattr(store, "find_unfinished_write", lambda *_: None)
     assert sample(trial, 40, ("stale",)).violations
 
 

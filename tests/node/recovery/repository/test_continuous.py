@@ -22,14 +22,13 @@ class Member:
 
     def __init__(self, node, member_chain, location, *, is_leader, **settings):
         self.is_leader, self.applied, self.now_s, self.step_s = is_leader, 10, 0, 0
-        self.damage = []
         self.backup = ContinuousBackup(
             NodeConfig(
                 data_dir=node, name="n2", http_port=0, backup_repository=str(location), **settings
             ),
             is_leader=lambda: self.is_leader,
             applied_index=lambda: self.applied,
-            on_damage=self.damage.append,
+            on_damage=pytest.fail,
             clock_s=lambda: self.now_s,
             wall_s=lambda: member_chain.tip.timestamp_us / 1e6 + 0.5 + self.now_s + self.step_s,
         )

@@ -7,6 +7,7 @@ import msgspec
 import psycopg
 import pytest
 
+from bitnexus.node.protocol.outcomes import NodeFailedError
 from bitnexus.node.recovery.startup_repair import at_start
 from bitnexus.node.recovery.startup_repair import from_postgres as archive
 from bitnexus.node.runtime import damage as repairs
@@ -14,7 +15,14 @@ from bitnexus.node.runtime.node import Node
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.postgres.read import stored_block
 from tests.node.real_nodes import cluster_folders
-from tests.node.recovery.startup_repair.stage import damage, quiet, record, rows_of
+from tests.node.recovery.startup_repair.stage import (
+    DEADLINE_S,
+    damage,
+    quiet,
+    record,
+    rows_of,
+    written,
+)
 from tests.storage.postgres.copies import copy_blocks
 from tests.support.waiting import until
 
@@ -60,6 +68,28 @@ async def test_startup_restores_the_blocks_it_needs_from_postgresql(
         await node.read_barrier(timeout_s=10)
         rows = await node.history("ada", after=None, limit=99, newest_first=False)
         assert indexes == [row.place.index for row in rows]
+
+
+@pytest.mark.asyncio
+async def test_a_hung_copy_does_not_delay_a_stop_during_startup(tmp_path, monkeypatch):
+    (config,), indexes = written(tmp_path, 1, 3)
+    damage(config, "bodies", indexes[:1])
+    shutil.rmtree(config.index_dir)
+    asked = asyncio.Event()
+
+    async def hang(*_):
+        asked.set()
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(at_start, "read_copies", hang)
+    monkeypatch.setattr(at_start, "ARCHIVE_S", 0.0)
+    node = Node(config)
+    starting = asyncio.create_task(node.start())
+    async with asyncio.timeout(DEADLINE_S):
+        await asked.wait()
+        await node.stop()
+        with pytest.raises(NodeFailedError, match="stopped during startup"):
+            await starting
 
 
 @pytest.mark.asyncio

@@ -1,0 +1,98 @@
+"""A store opens with its last write, also if that write lacks its meta page."""
+
+from contextlib import closing
+
+import pytest
+
+from bitnexus.consensus.ready import HardState
+from bitnexus.storage.chain.last_write import check_pages
+from bitnexus.storage.chain.salvage import Salvage
+from bitnexus.storage.chain.store import ChainStore
+from bitnexus.storage.errors import DamagedStoreError
+from bitnexus.storage.lmdb import environment
+from tests.storage.builders import start_python
+from tests.storage.chain_folder import MIB, append, open_store
+
+META_BYTES = 2 * 4096
+MAP_SIZE_AT = 32
+VOTE = HardState(3, b"v" * 32, 5)
+READER = """
+import pathlib, sys
+from bitnexus.storage.chain.store import ChainStore
+chain = ChainStore.open(pathlib.Path(sys.argv[1]), readonly=True)
+print(flush=True)
+sys.stdin.read()
+"""
+
+
+def write_at(path, offset, data):
+    with (path / "data.mdb").open("r+b") as file:
+        file.seek(offset)
+        file.write(data)
+
+
+def without_meta_page(path, write):
+    """Run `write` on the open store, and undo its write of a meta page."""
+    with closing(open_store(path)) as store:
+        append(store)
+        metas = (path / "data.mdb").read_bytes()[:META_BYTES]
+        write(store)
+    write_at(path, 0, metas)
+
+
+def vote(store):
+    store.save(hard_state=VOTE, truncate_from=None, blocks=[])
+
+
+def test_a_write_is_repeated_on_a_full_disk(stored, path, author, monkeypatch):
+    blocks = author.blocks(3, term=2, memo="m" * 50_000)
+    without_meta_page(path, lambda store: append(store, *blocks))
+    size_bytes = (path / "data.mdb").stat().st_size
+    monkeypatch.setattr(environment, "free_bytes_at", lambda _path: 0)
+    with closing(ChainStore.open(path)) as store:
+        assert store.blocks(len(stored), max_blocks=9, max_bytes=MIB) == blocks
+    assert (path / "data.mdb").stat().st_size == size_bytes
+
+
+def test_a_new_owner_is_repeated(stored, path, opened):
+    without_meta_page(path, lambda store: store.set_owner(b"o" * 32))
+    assert opened(path).owner == b"o" * 32
+
+
+def test_a_reader_that_keeps_the_lock_file_hides_no_write(stored, path):
+    """LMDB then selects the stale meta page, which is two writes old."""
+    with start_python(READER, path) as reader:
+        reader.stdout.readline()
+        without_meta_page(path, vote)
+        with pytest.raises(DamagedStoreError, match="meta page of write"):
+            open_store(path)
+    assert Salvage(path, stored[0]).marker.hard_state == VOTE
+
+
+def test_a_write_that_is_neither_a_save_nor_a_claim_needs_a_rebuild(path, author):
+    """The rebuild of 0.12.0 ends with a single write of the owner and the hard state."""
+
+    def finish_rebuild(store):
+        store.owner = b"o" * 32
+        vote(store)
+
+    with closing(open_store(path, genesis=author.genesis)) as store:
+        append(store, *author.blocks(5))
+    without_meta_page(path, finish_rebuild)
+    with pytest.raises(DamagedStoreError, match="last write of its rebuild"):
+        open_store(path)
+    assert Salvage(path, author.genesis).marker.hard_state == VOTE
+
+
+def test_a_damaged_map_size_in_both_meta_pages_is_harmless(stored, path, opened):
+    """A running node copies a flipped size into the other meta page."""
+    for start in (0, META_BYTES // 2):
+        write_at(path, start + MAP_SIZE_AT + 7, b"\x10")
+    assert opened(path).block(7) == stored[7]
+
+
+def test_a_damaged_version_under_both_meta_pages_is_not_a_newer_release(stored, path):
+    file = path / "data.mdb"
+    file.write_bytes(file.read_bytes().replace(b"chain/1", b"chain/5"))
+    with pytest.raises(DamagedStoreError, match="format version does not match"):
+        check_pages(path, everything=False)
