@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from bitnexus.cluster.bench.stage import Stage
 
 pytestmark = pytest.mark.asyncio
-BATCHED = (Workload.BATCHED, Workload.PORT_BATCHED, Workload.PORT_READY)
 
 
 class ScriptedStage:
@@ -82,7 +81,6 @@ class IndexingStage(ScriptedStage):
     def __init__(self) -> None:
         super().__init__(iter(()))
         self.urls = {"node1": "http://one"}
-        self.client_urls = {"node1": "tcp://one"}
         self.now_s = self.used_s = 0.0
         self.has_load = False
 
@@ -114,7 +112,7 @@ def indexing(monkeypatch: pytest.MonkeyPatch) -> IndexingStage:
     """An IndexingStage whose loads and clocks replace the real ones."""
     stage = IndexingStage()
 
-    for workload in (*BATCHED, Workload.PORT_64):
+    for workload in (Workload.BATCHED, Workload.SINGLE_64):
         replace_load(monkeypatch, workload, stage.load)
     monkeypatch.setattr(loads, "time", SimpleNamespace(perf_counter=lambda: stage.now_s))
     monkeypatch.setattr(loads, "cpu_s", lambda _: stage.used_s)
@@ -122,17 +120,19 @@ def indexing(monkeypatch: pytest.MonkeyPatch) -> IndexingStage:
 
 
 async def test_batches_count_until_they_are_indexed(indexing: IndexingStage) -> None:
-    """Four batches take two seconds with indexing, over HTTP and over the client port."""
+    """Four batches take two seconds with indexing."""
     stage: Stage = indexing  # type: ignore[assignment] # a partial fake
     recorder = Recorder(lambda _line: None)
-    plan = Plan(rounds=1, workloads=frozenset({*BATCHED, Workload.STALL, Workload.PORT_64}))
+    plan = Plan(
+        rounds=1, workloads=frozenset({Workload.BATCHED, Workload.STALL, Workload.SINGLE_64})
+    )
     await measure_loads(stage, plan, recorder, None)
 
     values = {(one.workload, one.measure): one.value for one in recorder.figures}
-    assert {2_000.0} == {values[one, Measure.PER_S] for one in BATCHED}
-    assert {500.0} == {values[one, Measure.CPU_MS_PER_1000] for one in BATCHED}
+    assert 2_000.0 == values[Workload.BATCHED, Measure.PER_S]
+    assert 500.0 == values[Workload.BATCHED, Measure.CPU_MS_PER_1000]
     assert 5.0 == values[Workload.STALL, Measure.WORST_MS]
-    assert 2.0 == values[Workload.PORT_64, Measure.PER_S]
+    assert 2.0 == values[Workload.SINGLE_64, Measure.PER_S]
 
 
 async def test_rates_include_the_remaining_work_of_the_date_index(indexing):
@@ -140,7 +140,7 @@ async def test_rates_include_the_remaining_work_of_the_date_index(indexing):
         return 2.0
 
     indexing.drain_date_indexes, recorder = drain, Recorder(lambda _line: None)
-    plan = Plan(rounds=1, workloads=frozenset({Workload.BATCHED, Workload.PORT_64}))
+    plan = Plan(rounds=1, workloads=frozenset({Workload.BATCHED, Workload.SINGLE_64}))
     await measure_loads(indexing, plan, recorder, None)
 
     assert [1.0, 1_000.0] == [one.value for one in recorder.figures if one.measure is Measure.PER_S]

@@ -16,7 +16,7 @@ class CatchingUp(Stage):
 
     def __init__(self, late, steps):
         names = ["node1", "node2", "node3"]
-        super().__init__(SimpleNamespace(names=names, urls=names, client_urls=names))
+        super().__init__(SimpleNamespace(names=names, urls=names))
         self._late, self.steps = late, steps
 
     async def is_ready(self, name):
