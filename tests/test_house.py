@@ -302,13 +302,6 @@ def test_a_planted_circle_is_seen(guard: str) -> None:
     assert "node.b" in breach
 
 
-def test_the_allowed_circle_is_for_the_type_checker_alone() -> None:
-    server = Source("node/api/zmq_port/server.py", "from . import connection")
-    typed = Source("node/api/zmq_port/connection.py", "if TYPE_CHECKING:\n    from . import server")
-    assert [] == house_rules.import_circles([server, typed])
-    assert [] != house_rules.import_circles([server, Source(typed.path, "from . import server")])
-
-
 def test_a_planted_mark_is_seen() -> None:
     mark = "TO" + "DO"
 

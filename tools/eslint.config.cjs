@@ -5,7 +5,6 @@ const typescript = require("typescript-eslint");
 
 // These files predate the linter. Do not add to the list.
 const exempt = [
-  "docs/examples/client.js",
   "docs/examples/sign.mjs",
   ...[
     "account", "account_actions", "account_forms", "account_proof", "account_statement", "accounts",

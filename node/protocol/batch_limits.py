@@ -1,4 +1,4 @@
-"""The size limits of a request, which nodes enforce and the client port's client checks."""
+"""The size limits of a request."""
 
 from __future__ import annotations
 
@@ -10,14 +10,10 @@ MAX_BODY_BYTES: Final = 8 << 20
 MAX_BATCH_TRANSACTIONS: Final = 10_000
 
 
-def check_batch(count: int, size_bytes: int = 0) -> None:
+def check_batch(count: int) -> None:
     """Raise ProblemError if a batch is empty or too large."""
     if not count:
         raise fault_error(ProblemKind.INVALID_CONTENT, "$.transactions", "must not be empty")
     if count > MAX_BATCH_TRANSACTIONS:
         detail = f"has {count} transactions; the limit is {MAX_BATCH_TRANSACTIONS}"
         raise fault_error(ProblemKind.TOO_LARGE, "$.transactions", detail)
-    if size_bytes > MAX_BODY_BYTES:
-        raise fault_error(
-            ProblemKind.TOO_LARGE, "$.transactions", f"has more than {MAX_BODY_BYTES} bytes"
-        )

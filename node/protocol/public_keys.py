@@ -1,6 +1,6 @@
 """Parses a public key that a user supplies: raw, in hex, or as a KMS exports it (RFC 8410).
 
-A SubjectPublicKeyInfo of these algorithms is a fixed prefix and the key, so no ASN.1 parser is
+A SubjectPublicKeyInfo of Ed25519 is a fixed prefix and the key, so no ASN.1 parser is
 needed. Errors never quote the value, because it may be a private key.
 """
 
@@ -9,36 +9,33 @@ from __future__ import annotations
 import re
 from base64 import b64decode
 from contextlib import suppress
-from typing import Final, Literal
+from typing import Final
 
 KEY_BYTES: Final = 32
 MAX_TEXT_BYTES: Final = 8_192
-_DER_PREFIXES: Final = {
-    "Ed25519": bytes.fromhex("302a300506032b6570032100"),
-    "X25519": bytes.fromhex("302a300506032b656e032100"),
-}
+_DER_PREFIX: Final = bytes.fromhex("302a300506032b6570032100")
 _OTHER_ALGORITHMS: Final = {
     "RSA": bytes.fromhex("06092a864886f70d010101"),
     "ECDSA": bytes.fromhex("06072a8648ce3d0201"),
-    **_DER_PREFIXES,
+    "X25519": bytes.fromhex("302a300506032b656e032100"),
 }
 """The bytes that identify an algorithm in DER, for error messages."""
 _PEM: Final = re.compile(r"-----BEGIN PUBLIC KEY-----([^-]*)-----END PUBLIC KEY-----")
 
 
-def to_public_key(value: object, algorithm: Literal["Ed25519", "X25519"] = "Ed25519") -> bytes:
+def to_public_key(value: object) -> bytes:
     """Return the 32 bytes of a key in raw form, hex, PEM, DER or base64 DER. Raises ValueError."""
     if isinstance(value, bytes) and len(value) == KEY_BYTES:
         return value
     if isinstance(value, bytes | str) and len(value) <= MAX_TEXT_BYTES:
         der = _decoded(value)
-        if der[:-KEY_BYTES] == _DER_PREFIXES[algorithm]:
+        if der[:-KEY_BYTES] == _DER_PREFIX:
             return der[-KEY_BYTES:]
         if len(der) == KEY_BYTES:
             return der
         for name, marker in _OTHER_ALGORITHMS.items():
-            if marker in der and name != algorithm:
-                raise ValueError(f"must be an {algorithm} public key, but it is an {name} key")
+            if marker in der:
+                raise ValueError(f"must be an Ed25519 public key, but it is an {name} key")
     raise ValueError("must be a public key of 64 hex digits or 32 bytes, or in PEM or DER")
 
 

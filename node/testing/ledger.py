@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from bitnexus.node.client.blocking import _LoopThread
-    from bitnexus.node.client.retrying import Attempts, NodePicker
+    from bitnexus.node.client.retrying import Attempts
     from bitnexus.node.protocol.input.signing import SignerLike
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
@@ -93,10 +93,8 @@ class AsyncMemoryLedger(LedgerClient):
 
     _change_token = _change
 
-    def _attempts(
-        self, timeout_s: float | None = None, picker: NodePicker | None = None
-    ) -> Attempts:
-        attempts = super()._attempts(timeout_s, picker)
+    def _attempts(self, timeout_s: float | None = None) -> Attempts:
+        attempts = super()._attempts(timeout_s)
         if self._cluster.injector is not None:
             # `Coalescer` then sends the call alone, so it has its own fault. The deadline stays.
             attempts.timeout_s = 0.0
@@ -107,7 +105,7 @@ class AsyncMemoryLedger(LedgerClient):
         own = cluster.node.cluster_id
         super().__init__(URL, token=token.text, cluster_id=own, incarnation=own, signer=signer)
         self._cluster = cluster
-        self._http = MemoryNodes(
+        self._nodes = MemoryNodes(
             cluster, token, self._pin, attempt_timeout_s=DEFAULT_ATTEMPT_TIMEOUT_S
         )
 

@@ -37,9 +37,6 @@ def test_up_prints_its_addresses_and_directories(tmp_path):
             ("node2", "follower", str(tmp_path / "node2")),
             ("node3", "follower", str(tmp_path / "node3")),
         ]
-        keys = {node["clients"].split("?key=")[1] for node in nodes}
-        assert 3 == len(keys)
-        assert all(node["clients"].startswith("tcp://127.0.0.1:") for node in nodes)
         assert nodes[0]["pid"] == running_up.node_pids()[0]
 
 

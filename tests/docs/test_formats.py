@@ -7,7 +7,6 @@ from typing import get_args
 
 import msgspec
 import pytest
-from zmq.utils.z85 import Z85CHARS
 
 from bitnexus.cluster.offline.backup import BackupManifest
 from bitnexus.consensus import block
@@ -15,36 +14,17 @@ from bitnexus.consensus.accounts import groups, operations
 from bitnexus.consensus.accounts.operations import Expire, Reverse, Terms
 from bitnexus.consensus.accounts.results import Controls, Remainder, Result
 from bitnexus.consensus.membership.changes import ChangeKind
-from bitnexus.node.api.zmq_port.limits import PortLimits
-from bitnexus.node.keys.identity import curve_public_z85
 from bitnexus.node.proofs.shapes import BookingPeriod, Consistency, Disclosure, Proof, StatementPage
 from bitnexus.node.proofs.signed_head import key_id, origin_of
-from bitnexus.node.protocol.batch_limits import MAX_BATCH_TRANSACTIONS
-from bitnexus.node.protocol.client_keys import parse_key
-from bitnexus.node.protocol.outcomes import NodeReceipt, RefusalReason, Wait
-from bitnexus.node.protocol.port_messages import (
-    MAX_MESSAGE_BYTES,
-    MAX_REQUESTS,
-    MIN_TRANSACTION_BYTES,
-    LookUp,
-    Submit,
-    encode_answers,
-    encode_requests,
-    not_found_fields,
-    outcome_fields,
-)
-from bitnexus.node.protocol.shapes import MAX_TIMEOUT_MS
 from tests.house_rules import ROOT
 from tests.support.manual import text_of
 
 PAGE = text_of("reference/spec/formats.md")
-SQUEEZED = PAGE.replace(" ", "")
 ACCOUNTS, CHAIN, PAYMENTS, PROOF, SHORT, SIGNATURES, TRANSACTIONS = (
     json.loads((ROOT / "tests" / "vectors" / f"{name}.json").read_text(encoding="utf-8"))
     for name in ("accounts", "chain", "payments", "proof", "short", "signatures", "transactions")
 )
 AUTHORS = json.loads((ROOT / "tests" / "vectors" / "authors.json").read_text(encoding="utf-8"))
-NODE_KEY = bytes.fromhex(CHAIN["genesis"]["members"][0]["public_key"])
 
 
 def vectors_in(document):
@@ -53,24 +33,6 @@ def vectors_in(document):
     if isinstance(document, list):
         return {text for each in document for text in vectors_in(each)}
     return {document} if isinstance(document, str) else set()
-
-
-def messages():
-    raw = bytes.fromhex(TRANSACTIONS["transactions"][0]["bytes"])
-    sealed = CHAIN["blocks"][2]
-    receipt = NodeReceipt(
-        id=block.transaction_id(raw),
-        index=2,
-        position=0,
-        block_hash=bytes.fromhex(sealed["hash"]),
-        timestamp_us=msgspec.msgpack.decode(bytes.fromhex(sealed["header"]))[8],
-    )
-    return {
-        encode_requests([Submit(7, Wait.COMMITTED, 10_000, (raw,))]).hex(),
-        encode_requests([LookUp(8, receipt.id, is_linearizable=True, timeout_ms=5_000)]).hex(),
-        encode_answers([(7, [outcome_fields(receipt)])]).hex(),
-        encode_answers([(8, [not_found_fields()])]).hex(),
-    }
 
 
 def leaves():
@@ -83,8 +45,7 @@ def leaves():
 def test_every_example_is_made_by_the_product():
     cluster_id = bytes.fromhex(PROOF["proof"]["cluster_id"])
     known = vectors_in([ACCOUNTS, CHAIN, PAYMENTS, PROOF, SHORT, SIGNATURES, TRANSACTIONS])
-    known |= vectors_in(AUTHORS) | messages() | leaves()
-    known |= {parse_key(curve_public_z85(NODE_KEY).decode()).hex()}
+    known |= vectors_in(AUTHORS) | leaves()
     known |= {sha256(bytes.fromhex(PROOF["proof"]["block"]["header"])).hexdigest()}
     signer = "3b6a27bcceb6a42d62a3a8d02a6f0d73653215771de243a63ac048a18b59da29"
     assert key_id(origin_of(cluster_id), bytes.fromhex(signer)).hex() in PAGE
@@ -94,13 +55,10 @@ def test_every_example_is_made_by_the_product():
     assert [] == [one for one in sorted(shown) if not any(one in text for text in known)]
 
 
-def test_messages_and_keys_are_shown_whole():
-    assert curve_public_z85(NODE_KEY).decode() in PAGE
-    assert f"\n{Z85CHARS.decode()}\n" in PAGE
+def test_heads_and_ids_are_shown_whole():
     assert PROOF["head"] in PAGE
     assert ACCOUNTS["balance"][0]["newest"] in PAGE
     assert ACCOUNTS["key"]["id"] in PAGE
-    assert [] == [message for message in messages() if message not in SQUEEZED]
 
 
 def test_transaction_is_shown_whole():
@@ -158,24 +116,11 @@ def test_group_digest_follows_from_the_description():
 
 
 def test_every_choice_is_described():
-    choices = [*ChangeKind, *RefusalReason, *Wait, "invalid-content", "too-large", "no-leader"]
-    assert [] == [choice for choice in choices if f"`{choice}`" not in PAGE]
+    assert [] == [choice for choice in ChangeKind if f"`{choice}`" not in PAGE]
 
 
 def test_limits_are_those_of_the_product():
-    limits = PortLimits()
     rows = [
-        f"{limits.connections:,}; {limits.connections_per_source:,}",
-        f"{limits.unanswered_requests:,}; {limits.unanswered_transactions:,}",
-        f"{limits.silent_s:.0f} s; {limits.unpinged_silent_s:.0f} s",
-        f"| {limits.handshake_s:.0f} s |",
-        f"| {limits.arrival_s:.0f} s |",
-        f"{limits.unread_s:.0f} s, {limits.unsent_bytes >> 20} MiB",
-        f"more than {MAX_MESSAGE_BYTES:,} bytes",
-        f"1 to {MAX_REQUESTS:,} requests",
-        f"1 to {MAX_BATCH_TRANSACTIONS:,} transactions",
-        f"1 to {MAX_TIMEOUT_MS:,}",
-        f"bin, {MIN_TRANSACTION_BYTES} bytes or more",
         f"at most {block.MAX_TRANSACTION_BYTES:,} bytes",
         f"at most {block.MAX_BLOCK_TRANSACTIONS:,}",
         f"1 to {block.MAX_USER_ID_BYTES} bytes",

@@ -11,8 +11,6 @@ import pytest
 from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.api.handlers.metric_help import METRIC_GROUPS
 from bitnexus.node.api.http.credentials import Credentials
-from bitnexus.node.api.zmq_port.server import ClientPort
-from bitnexus.node.keys.identity import load_identity
 from bitnexus.node.proofs.cosignatures import VerifierKey
 from bitnexus.node.runtime.node import Node
 from tests.node.cli_stage import run
@@ -28,15 +26,13 @@ DESCRIBED = [f"bitnexus_{name}" for group in METRIC_GROUPS.values() for name in 
 
 
 async def metrics_of(config):
-    """Return /metrics of a node with a client port and PostgreSQL."""
-    async with Node(config) as running:
-        identity = load_identity(config.identity_file)
-        port = ClientPort(running, host="127.0.0.1", port=0, identity=identity)
-        async with (
-            http_api(running, more_metrics=lambda: port.metrics) as server,
-            http_client(server.url) as http,
-        ):
-            return (await http.get("/metrics")).text
+    """Return /metrics of a node with PostgreSQL."""
+    async with (
+        Node(config) as running,
+        http_api(running) as server,
+        http_client(server.url) as http,
+    ):
+        return (await http.get("/metrics")).text
 
 
 @pytest.mark.asyncio

@@ -87,8 +87,8 @@ class Clients:
 class _DirectSite(Site):
     """A cluster without proxies, which would take processor time from the nodes."""
 
-    def _binds(self, member: Member) -> tuple[str, str]:
-        return member.peer, super()._binds(member)[1]
+    def _peer_bind(self, member: Member) -> str:
+        return member.peer
 
     def _peer_proxies(self, _node: SiteNode) -> tuple[Proxy, ...]:
         return ()

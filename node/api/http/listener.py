@@ -1,4 +1,4 @@
-"""Listening sockets and the accept loop, for both the HTTP server and the client port."""
+"""Listening sockets and the accept loop."""
 
 from __future__ import annotations
 

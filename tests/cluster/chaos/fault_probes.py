@@ -4,13 +4,11 @@ No probe reads the harness's own counts. A probe returns once it has seen new ev
 effect, so it fails if the fault has already been healed.
 """
 
-import asyncio
 import os
 import signal
 import socket
 import time
 import tomllib
-from contextlib import closing
 from email.utils import parsedate_to_datetime
 from itertools import combinations
 from pathlib import Path
@@ -22,10 +20,6 @@ import psycopg
 import pytest
 
 from bitnexus.cluster.bench.processes import with_children
-from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink
-from bitnexus.node.protocol.outcomes import Wait
-from bitnexus.node.protocol.port_messages import Submit
 from tests.support.waiting import block_until
 
 TIMEOUT_S = 90.0
@@ -260,19 +254,8 @@ def responses_lost(site):
         assert response is None
         return identifier
 
-    async def over_the_port():
-        identifier = uuid4()
-        raw = encode_transaction(
-            transaction_id=identifier.bytes, user_id="probe", kind="note", payload=0
-        )
-        link = PortLink(PortAddress.of(site.nodes[TARGET].port_url), os.urandom(32))
-        with closing(link), pytest.raises(LinkError):
-            await link.ask(lambda number: Submit(number, Wait.COMMITTED, 1_000, (raw,)), 1)
-        return identifier
-
     # The probe repeats, because a request can meet an election and expire.
     block_until(lambda: is_delivered_without_response(over_http()))
-    block_until(lambda: is_delivered_without_response(asyncio.run(over_the_port())))
 
 
 def clients_reset(site):

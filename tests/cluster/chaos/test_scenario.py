@@ -179,7 +179,6 @@ def test_a_wrong_scenario_is_refused(text, expected):
         ('[[fault]]\nkind = "kil"', "fault[0].kind", "Did you mean kill?"),
         ('[[fault]]\ndirection = "up"', "fault[0].direction", "Use one of out, in"),
         ('[[workload]]\nkind = "payment"', "workload[0].kind", "Did you mean payments?"),
-        ('[[workload]]\nvia = "zmq"', "workload[0].via", "Use one of http, port, both"),
         ("[mix.weights]\npower_cut = 1", "mix.weights", "Did you mean power-cut?"),
         ('[mix]\nwithout = ["quake"]', "mix.without[0]", "Use one of kill, crash-loop, "),
     ],
@@ -236,3 +235,9 @@ def test_the_docs_list_every_scenario():
     """The table in docs/reference/spec/scenarios.md has a row for each built-in scenario."""
     text = text_of("reference/spec/scenarios.md")
     assert [] == [name for name in names() if f"| `{name}` |" not in text]
+
+
+def test_via_in_a_copied_scenario_is_ignored():
+    text = 'name = "copy"\n[[workload]]\nkind = "registers"\n'
+    expected = parse_scenario(text, source="copy.toml")
+    assert expected == parse_scenario(text + 'via = "both"', source="copy.toml")

@@ -36,7 +36,6 @@ def lines_of(postgres_dsn):
     cluster = SimpleNamespace(
         names=names,
         urls=tuple(f"http://127.0.0.1:800{number}" for number in (1, 2, 3)),
-        client_urls=(None,) * 3,
         data_dirs={name: Path(name) for name in names},
         directory=SimpleNamespace(path=Path("/data")),
         postgres_dsn=postgres_dsn,

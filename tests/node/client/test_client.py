@@ -120,7 +120,6 @@ async def test_an_empty_batch_sends_no_request(stage):
         [],
         ["127.0.0.1:8001"],
         ["ftp://x"],
-        ["tcp://x"],
         ["http://"],
         ["http://x:y"],
         ["http://x/?a=1"],
@@ -130,8 +129,13 @@ async def test_an_empty_batch_sends_no_request(stage):
     ],
 )
 def test_bad_urls_are_refused_at_once(urls):
-    with pytest.raises(UsageError, match=r"URL|tcp://"):
+    with pytest.raises(UsageError, match="URL"):
         LedgerClient(urls)
+
+
+def test_a_tcp_url_gets_an_error_that_names_http():
+    with pytest.raises(UsageError, match="Use the node's HTTP or HTTPS URL"):
+        LedgerClient(["http://127.0.0.1:1", "tcp://127.0.0.1:1?key=ab"])
 
 
 DAY = date(2023, 11, 14)

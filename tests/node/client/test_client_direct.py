@@ -152,7 +152,7 @@ def test_a_broken_connection_fails_over_with_the_same_id(ledger, node, other, mo
 
 
 def test_a_frozen_node_is_hedged_and_disconnected(ledger, node, other):
-    node.script, ledger._client._http.silence_s = [Handler.freeze], 0.01
+    node.script, ledger._client._nodes.silence_s = [Handler.freeze], 0.01
     pay(ledger)
     assert node.disconnected.wait(DEADLINE_S)
     assert node.seen == other.seen
@@ -160,7 +160,7 @@ def test_a_frozen_node_is_hedged_and_disconnected(ledger, node, other):
 
 def test_the_first_request_can_still_win_after_hedging(ledger, node, other):
     node.script = [lambda handler: handler.accept(lambda: other.received.wait(DEADLINE_S))]
-    other.script, ledger._client._http.silence_s = [Handler.freeze], 0.01
+    other.script, ledger._client._nodes.silence_s = [Handler.freeze], 0.01
     assert [pay(ledger).id] * 2 == [one["id"] for one in node.seen + other.seen]
 
 
@@ -255,7 +255,7 @@ def test_an_untrusted_certificate_or_another_host_name_is_rejected(tmp_path, mon
 def test_reads_are_direct_and_a_direct_call_rejects_a_superseded_node(moved):
     old, recovered = node_after(), node_after(FIRST)
     with serving(old, recovered) as urls, Ledger(urls) as ledger:
-        nodes = ledger._client._http
+        nodes = ledger._client._nodes
         for nodes.current in 0, 1:
             pay(ledger)
         nodes.current = 0

@@ -13,7 +13,7 @@ import pytest
 
 from bitnexus import Ledger, LedgerClient
 from bitnexus.cluster.new.authority import Authority
-from bitnexus.node.client import resolver, retrying, zmq_link
+from bitnexus.node.client import resolver, retrying
 from bitnexus.node.client.http import ConnectError, HttpClient, ReadError
 from bitnexus.node.client.trust import TrustStore
 from tests.node.cli_stage import serving
@@ -62,11 +62,10 @@ def are_lookups_done():
 
 
 @OUTAGES
-@pytest.mark.parametrize("by_ports", [False, True], ids=["http", "ports"])
-def test_a_call_fails_over_to_a_node_that_it_has_never_used(dns, monkeypatch, outage, by_ports):
+def test_a_call_fails_over_to_a_node_that_it_has_never_used(dns, monkeypatch, outage):
     monkeypatch.setattr(retrying, "SILENCE_S", DEADLINE_S)  # a hedged request would use both nodes
-    with ExitStack() as first, serving(FakeNode(), by_ports=by_ports) as (second_url,):
-        (first_url,) = first.enter_context(serving(FakeNode(), by_ports=by_ports))
+    with ExitStack() as first, serving(FakeNode()) as (second_url,):
+        (first_url,) = first.enter_context(serving(FakeNode()))
         urls = [url.replace("127.0.0.1", "localhost") for url in (first_url, second_url)]
         with Ledger(urls, timeout_s=DEADLINE_S, attempt_timeout_s=DEADLINE_S) as ledger:
             assert 1 == ledger.record_transaction(**RECORD).index
@@ -76,18 +75,17 @@ def test_a_call_fails_over_to_a_node_that_it_has_never_used(dns, monkeypatch, ou
             assert 1 == ledger.record_transaction(**RECORD).index, "the second node's first block"
 
 
-@pytest.mark.parametrize("kind", ["http", "ports", "events"])
+@pytest.mark.parametrize("kind", ["http", "events"])
 @pytest.mark.asyncio
 async def test_the_wait_for_a_hanging_lookup_continues_across_attempts(dns, monkeypatch, kind):
     monkeypatch.setattr(retrying, "_MAX_BACKOFF", 1)
-    with serving(FakeNode(), by_ports=kind == "ports") as (node_url,):
+    with serving(FakeNode()) as (node_url,):
         url = node_url.replace("127.0.0.1", "localhost")
         async with LedgerClient(url) as client:
             await client.record_transaction(**RECORD)
         dns.outage = "hangs"
         monkeypatch.setattr(resolver, "_LATE_S", 0.3)
         monkeypatch.setattr(retrying, "_CONNECT_TIMEOUT_S", 0.2)
-        monkeypatch.setattr(zmq_link, "CONNECT_S", 0.2)
         async with LedgerClient(url) as client:
             if kind == "events":
                 async with aclosing(client.events(0)) as blocks:
@@ -169,13 +167,12 @@ async def two_sites(old_url, new_url):
 
 
 @OUTAGES
-@pytest.mark.parametrize("kind", ["Ledger", "LedgerClient", "ports"])
+@pytest.mark.parametrize("kind", ["Ledger", "LedgerClient"])
 @pytest.mark.asyncio
 async def test_an_idle_client_leaves_the_last_known_address_after_the_outage(dns, kind, outage):
-    by_ports = kind == "ports"
     with (
-        serving(FakeNode(), by_ports=by_ports) as (old_url,),
-        serving(FakeNode(), by_ports=by_ports) as (new_url,),
+        serving(FakeNode()) as (old_url,),
+        serving(FakeNode()) as (new_url,),
     ):
         async with two_sites(old_url, new_url) as (url, at_old_site):
             dns.address = "127.0.0.2"

@@ -30,7 +30,7 @@ def ledger():
 def queries(ledger, monkeypatch):
     """The query of each request that the test sends."""
     sent = []
-    transport = type(ledger._client._http)
+    transport = type(ledger._client._nodes)
     exchange = transport.exchange
 
     def record(self, request, *more):

@@ -197,7 +197,7 @@ def test_token_comes_from_the_environment_unless_one_is_passed(tmp_path, monkeyp
 
 
 def test_comma_in_a_password_does_not_split_the_url():
-    urls = ["http://a:1", "http://ada:x,y@b:2", "tcp://c:3?key=ab"]
+    urls = ["http://a:1", "http://ada:x,y@b:2", "https://c:3"]
     assert urls == split_urls(",".join(urls))
 
 

@@ -15,7 +15,6 @@ from bitnexus.cluster.chaos.checks.judge import judge
 from bitnexus.cluster.chaos.clients import caller as callers
 from bitnexus.cluster.chaos.clients.caller import Caller, Offer
 from bitnexus.cluster.chaos.history import FORMAT, End, Header, Machine
-from bitnexus.node.client.zmq_link import LinkError
 
 if TYPE_CHECKING:
     from bitnexus.cluster.chaos.history import AnyLine
@@ -39,9 +38,8 @@ class Clock:
         self.now_us += round(seconds * S)
 
 
-@pytest.mark.parametrize("by_port", [False, True])
 @pytest.mark.asyncio
-async def test_a_node_that_never_answers_is_found_on_a_busy_machine(monkeypatch, *, by_port):
+async def test_a_node_that_never_answers_is_found_on_a_busy_machine(monkeypatch):
     """The client waits past the limit, or detection would depend on a single millisecond."""
     clock = Clock()
 
@@ -49,15 +47,10 @@ async def test_a_node_that_never_answers_is_found_on_a_busy_machine(monkeypatch,
         clock.wait(request.extensions["timeout"]["read"])
         raise httpx.ReadTimeout("")
 
-    async def ask(_, timeout_s):
-        clock.wait(timeout_s)
-        raise LinkError("no answer", may_be_recorded=True)
-
     monkeypatch.setattr(callers, "send_once", send)
-    monkeypatch.setattr(Caller, "_link", lambda *_: SimpleNamespace(ask=ask))
     site = SimpleNamespace(nodes={"node1": SimpleNamespace(client_url="http://one:8001")})
     caller = Caller(1, site, clock)
-    await caller.write("node1", OFFER, by_port=by_port)
+    await caller.write("node1", OFFER)
     await caller.close()
 
     busy = [Machine(at_us=at * S, withheld_us=at * S * 45 // 100) for at in range(1, 61)]

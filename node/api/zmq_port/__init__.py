@@ -1,1 +1,0 @@
-"""The client port: a ZeroMQ interface for clients that record at high rates."""
