@@ -25,7 +25,7 @@ from typing import (
 )
 
 import bitnexus.testing
-from tools.public_api import LIST, public_parameters
+from tools.public_api import public_parameters
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,6 +33,14 @@ if TYPE_CHECKING:
 _WIDTH: Final = 88
 _NAME: Final = re.compile(r"(?<![\w.'])[A-Z]\w+")
 """Matches a name in an annotation that can be a type alias."""
+_NODE_MEMBERS: Final = (
+    "access_digest account accounts administration alarms applied_index atomic batch block "
+    "capture chain_format cluster_id commit_index config entries failed find_transfers "
+    "follow_ups get_group get_transfer history incarnations increase lock_period open_account "
+    "period_locks receipt_status record_transaction reverse status stop submit transfer "
+    "transfers trial_balance update_account users void"
+)
+"""The public members of `Node`. Its other members serve the HTTP handlers."""
 
 
 def paragraphs() -> Iterator[str]:
@@ -107,8 +115,8 @@ def _class(kind: type) -> Iterator[str]:
 
 
 def _is_listed(kind: type, name: str) -> bool:
-    if kind is bitnexus.Node:  # its other members serve the HTTP handlers
-        return bool(re.search(rf"(?m)^python Node\.{name}\b", LIST.read_text("utf-8")))
+    if kind is bitnexus.Node:
+        return name in _NODE_MEMBERS.split()
     is_repeated = kind is bitnexus.LedgerClient and (
         getattr(getattr(bitnexus.Ledger, name, None), "__wrapped__", None) is not None
     )
