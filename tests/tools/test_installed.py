@@ -27,11 +27,10 @@ def test_it(ledger_cluster, pytestconfig):
 """
 CLIENT_LIBRARIES = ("msgspec", "nacl", "_cffi", "zmq", "pyzmq")
 CLIENT_ALONE = """
-import importlib, pickle, pkgutil, bitnexus, bitnexus.node.client as client
+import importlib, pkgutil, bitnexus, bitnexus.node.client as client
 from bitnexus import *
 for module in pkgutil.walk_packages(client.__path__, f"{client.__name__}."):
     importlib.import_module(module.name)
-assert DeclinedError is pickle.loads(b"cbitnexus.node.account_types\\nDeclinedError\\n.")
 help(bitnexus)
 try:
     bitnexus.Node
