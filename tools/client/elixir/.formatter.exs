@@ -1,1 +1,0 @@
-[inputs: ["{mix,.formatter}.exs", "lib/**/*.ex"], subdirectories: ["bitnexus_ledger"]]
