@@ -57,7 +57,8 @@ async def make_change(nodes: HttpNodes, request: Request, attempts: Attempts) ->
         UnavailableError: no leader was found in time. Nothing was changed.
         UnknownChangeFateError: the change may have been applied.
     """
-    answer_s, request = nodes.silence_s, replace(request, calls=attempts.calls)
+    answer_s = nodes.silence_s
+    request = replace(request, calls=attempts.calls, lookups=attempts.lookups)
     while True:
         url = nodes.urls[attempts.begin()]
         response: Response | None = None
@@ -97,22 +98,23 @@ async def _follow(
 ) -> Response:
     """Send the request and follow redirects. Raises RequestError or _LivenessError."""
     if nodes.count > 1:
-        await _check_alive(nodes, url, min(answer_s, attempts.left_s()))
+        await _check_alive(nodes, url, attempts, answer_s)
     response = await nodes.attempt(url, request, attempts.left_s())
     for _ in range(MAX_MOVES):
         if response.status_code != _REDIRECT:
             break
         url = _location(response, request)
-        await _check_alive(nodes, url, min(answer_s, attempts.left_s()))
+        await _check_alive(nodes, url, attempts, answer_s)
         response = await nodes.attempt(url, request, attempts.left_s())
     return response
 
 
-async def _check_alive(nodes: HttpNodes, url: str, answer_s: float) -> None:
+async def _check_alive(nodes: HttpNodes, url: str, attempts: Attempts, answer_s: float) -> None:
     """Raise _LivenessError unless the node responds in time, with any status."""
+    answer_s = min(answer_s, attempts.left_s())
     try:
         async with nodes.waits.within(answer_s):
-            await nodes.attempt(url, Request("GET", _ALIVE), answer_s)
+            await nodes.attempt(url, Request("GET", _ALIVE, lookups=attempts.lookups), answer_s)
     except TimeoutError:
         raise _LivenessError(f"{url}: no response within {answer_s:g} s") from None
     except RequestError as error:

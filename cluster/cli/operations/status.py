@@ -35,7 +35,7 @@ from bitnexus.node.client.errors import (
     UnavailableError,
 )
 from bitnexus.node.client.http import RequestError, hide_passwords, origin_of
-from bitnexus.node.client.retrying import HttpNodes, Request, is_from_node, problem_of
+from bitnexus.node.client.retrying import MAX_BACKOFF, HttpNodes, Request, is_from_node, problem_of
 from bitnexus.node.config import join_address, url_of
 from bitnexus.node.peers.history_probe import fetch_history
 from bitnexus.node.protocol.problem_kinds import ProblemKind
@@ -524,8 +524,9 @@ async def _probe(url: str, path: str, *, timeout_s: float) -> Response:
     pin = ClusterPin()
     node = HttpNodes([url], attempt_timeout_s=timeout_s, pin=pin)
     pin.checked.update(node.urls)  # the check would lack the token, and be logged as a denial
+    request = Request("GET", path, backoff=MAX_BACKOFF)  # no retry follows a slow name lookup
     try:
-        return await node.attempt(node.urls[0], Request("GET", path), timeout_s)
+        return await node.attempt(node.urls[0], request, timeout_s)
     finally:
         await node.close()
 

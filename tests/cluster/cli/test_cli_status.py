@@ -10,11 +10,12 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from bitnexus.cluster.cli.operations.status import StatusSnapshot, take_snapshot
+from bitnexus.cluster.cli.operations.status import StatusSnapshot, _readiness_failure, take_snapshot
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.new import authority
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.consensus.membership.members import Member
+from bitnexus.node.client.http import ConnectError, HttpClient
 from bitnexus.node.protocol.outcomes import (
     BackupStatus,
     HealthSummary,
@@ -226,3 +227,17 @@ def test_status_without_a_leader_prefers_the_longest_chain():
     with serving(stale, current) as (stale_url, current_url):
         result = run("status", "--json", "--node", stale_url, "--node", current_url)
     assert 99 == json.loads(result.stdout)["commit_index"]
+
+
+@pytest.mark.asyncio
+async def test_the_readiness_check_allows_for_a_slow_name_lookup(monkeypatch):
+    """glibc waits 5 s for a dead first name server."""
+    allowed_s = []
+
+    async def connect(_client, url, _origin, connect_s, _lookups):
+        allowed_s.append(connect_s)
+        raise ConnectError(url, "refused")
+
+    monkeypatch.setattr(HttpClient, "_connect", connect)
+    await _readiness_failure("http://node.test", timeout_s=10)
+    assert allowed_s[0] > 5
