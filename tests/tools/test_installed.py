@@ -25,7 +25,7 @@ def ledger_cluster():
 def test_it(ledger_cluster, pytestconfig):
     assert 3 == pytestconfig.getoption("--ledger-nodes")
 """
-CLIENT_LIBRARIES = ("aiohappyeyeballs", "msgspec", "nacl", "_cffi", "zmq", "pyzmq")
+CLIENT_LIBRARIES = ("aiohappyeyeballs", "msgspec", "nacl", "_cffi")
 CLIENT_ALONE = """
 import importlib, pkgutil, bitnexus, bitnexus.node.client as client
 from bitnexus import *
