@@ -231,7 +231,7 @@ def test_status_without_a_leader_prefers_the_longest_chain():
 
 @pytest.mark.asyncio
 async def test_the_readiness_check_allows_for_a_slow_name_lookup(monkeypatch):
-    """glibc waits 5 s for a dead first name server."""
+    """A dead first name server delays a lookup by 5 s."""
     allowed_s = []
 
     async def connect(_client, url, _origin, connect_s, _lookups):
