@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from bitnexus.cluster.bookkeeping.imports.preview import Preview
 
 SHOWN_FAULTS: Final = 20
+_ENCODING_ADVICE: Final = (
+    ". Pass `--encoding NAME`, such as cp1252 for Western Europe or cp932 for Japan."
+)
 
 
 @contextmanager
@@ -31,7 +34,7 @@ def reading(file: Path) -> Iterator[None]:
     try:
         yield
     except (TableError, TextFileError) as error:
-        advice = ". Pass `--encoding NAME`." if getattr(error, "is_encoding", False) else ""
+        advice = _ENCODING_ADVICE if getattr(error, "is_encoding", False) else ""
         raise CommandError(f"{file}: {error}{advice}", ExitCode.INPUT) from error
 
 

@@ -209,12 +209,9 @@ def _read_decisions(path: Path | None) -> DecisionFile | None:
         return None
     with reading(path), files.naming(path), path.open("rb") as stream:
         try:
-            found = DecisionFile(stream)
+            return DecisionFile(stream)
         except TextFileError as error:  # `--encoding` applies only to the statement.
             raise TableError(f"{error}. Save the file as .xlsx or as UTF-8") from error
-    if found.encoding and not all(one.text.isascii() for one in found.marks.values()):
-        warn(f"{path} is not UTF-8, so its notes were read as {found.encoding}")
-    return found
 
 
 def _read(file: Path, request: ReconcileRequest, *, as_json: bool) -> tuple[Table, list[Row]]:

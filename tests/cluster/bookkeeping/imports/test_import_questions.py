@@ -221,9 +221,9 @@ def test_question_names_the_options_that_answer_it(text, answer, expected, previ
 
 def test_all_questions_come_in_one_round(preview):
     rows = "01/02/26,03/02/26,1.250,0.500,Ut,Klar\n02/02/26,04/02/26,2.000,0,In,Väntar\n"
-    text = f"Dag,Bokförd,Summa,Avgift,Typ,Status\n{rows}".encode("cp1252")
+    text = f"Dag,Bokförd,Summa,Avgift,Typ,Status\n{rows}"
     answer = (
-        "--encoding cp1252 --amount Summa --decimal point --sign-column Typ --debit-values Ut "
+        "--amount Summa --decimal point --sign-column Typ --debit-values Ut "
         "--settled-values Klar --unsettled skip --fee Avgift --date Bokförd --dates day-first "
         "--century-start 1950"
     )
@@ -232,11 +232,12 @@ def test_all_questions_come_in_one_round(preview):
     assert "-1.750" == amounts(preview(text, answer))
 
 
-@pytest.mark.parametrize(
-    ("name", "encoding"), [("Списание", "cp1251"), ("お支払金額", "cp932"), ("Belopp på", "cp1252")]
-)
-def test_questions_after_the_encoding_show_readable_names(name, encoding, preview):
-    assert name in preview(table(name, "-1.50").encode(encoding)).error.partition("(2)")[2]
+def test_a_file_that_is_not_unicode_needs_an_encoding(preview):
+    text = table("Belopp på", "-1.50").encode("cp1252")
+    result = preview(text)
+    assert ExitCode.INPUT == result.code
+    assert "is not UTF-8 text. Pass `--encoding NAME`, such as cp1252" in result.error
+    assert "Belopp på" in preview(text, "--encoding cp1252").stderr
 
 
 @pytest.mark.parametrize("last", ["-1,0.50,Paid", "-1,0,Returned"])

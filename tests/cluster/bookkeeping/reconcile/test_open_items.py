@@ -451,7 +451,6 @@ def test_the_variants_of_a_csv_file_decide_alike(bank, undecided):
     loose = [("Decision ", "", "KEY"), (), *((f" {b} ", "", a.lower()) for a, b in rows[:0:-1])]
     variants = [
         plain.encode(),
-        plain.encode("cp1252"),
         as_csv(rows, delimiter="\t").encode("utf-16"),
         f"sep=;\n{as_csv(rows, delimiter=';', quoting=csv.QUOTE_ALL)}".encode(),
         f"Decisions for March\n\n{as_csv(loose, delimiter=';')}".encode("utf-8-sig"),
@@ -461,6 +460,16 @@ def test_the_variants_of_a_csv_file_decide_alike(bank, undecided):
         report = bank.report(f"{MARCH} --decisions decided.csv")
         assert "Gebühr, disputed" == report["items"][0]["bank"][0]["note"]
     assert report == bank.report(f"{MARCH} --decisions {bank.runs}.csv")
+
+
+def test_a_file_in_a_code_page_needs_notes_in_ascii(bank, undecided):
+    command = f"{MARCH} --decisions decided.csv"
+    rows = f"key,decision,memo\n{undecided['-4.00']},explain NOTE,Müller\n"
+    Path("decided.csv").write_text(rows.replace("NOTE", "disputed"), "cp1252")
+    assert "disputed" in str(bank.report(command, DIFFERS))
+
+    Path("decided.csv").write_text(rows.replace("NOTE", "Gebühr"), "cp1252")
+    assert "Save the file as .xlsx or as UTF-8" in bank.run(command, ExitCode.INPUT).error
 
 
 def test_an_invalid_decision_names_its_row(bank, undecided):
