@@ -8,7 +8,6 @@ from abc import ABC, abstractmethod
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar, Unpack
 
-from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.protocol.account_types import Account, DeclinedError, PeriodLock, Transfer
 from bitnexus.node.protocol.input import operations
 from bitnexus.node.protocol.input.account_requests import requested_movement, requested_postings
@@ -58,7 +57,6 @@ class WriteMethods(ABC):
         metadata: Mapping[str, object] | None = None,
         valid_until: InstantLike | None = None,
         id: IdLike | None = None,
-        transaction_id: IdLike | None = None,
         key: str | None = None,
         timeout_s: float | None = None,
     ) -> Account:
@@ -70,7 +68,7 @@ class WriteMethods(ABC):
         `metadata` is a JSON object of up to 4 KiB. The errors are those of `transfer`.
         """
         with self._validating():
-            given = _one_id(id, transaction_id)
+            warn_if_ambiguous(id)
             raw = operations.open_operation(
                 account,
                 currency=currency,
@@ -81,10 +79,10 @@ class WriteMethods(ABC):
                 threshold=threshold,
                 metadata=metadata,
                 valid_until=valid_until,
-                operation_id=given,
+                operation_id=id,
                 key=key,
             )
-        return await self._decide(raw, IdSource.of(given, key), Account, timeout_s)
+        return await self._decide(raw, IdSource.of(id, key), Account, timeout_s)
 
     async def update_account(
         self,
@@ -99,7 +97,6 @@ class WriteMethods(ABC):
         metadata: Mapping[str, object] | None = None,
         valid_until: InstantLike | None = None,
         id: IdLike | None = None,
-        transaction_id: IdLike | None = None,
         key: str | None = None,
         timeout_s: float | None = None,
     ) -> Account:
@@ -110,7 +107,7 @@ class WriteMethods(ABC):
         Several keys need a `threshold`. The errors are those of `transfer`.
         """
         with self._validating():
-            given = _one_id(id, transaction_id)
+            warn_if_ambiguous(id)
             raw = operations.update_operation(
                 account,
                 floor=floor,
@@ -121,10 +118,10 @@ class WriteMethods(ABC):
                 threshold=threshold,
                 metadata=metadata,
                 valid_until=valid_until,
-                operation_id=given,
+                operation_id=id,
                 key=key,
             )
-        return await self._decide(raw, IdSource.of(given, key), Account, timeout_s)
+        return await self._decide(raw, IdSource.of(id, key), Account, timeout_s)
 
     async def lock_period(
         self,
@@ -141,8 +138,9 @@ class WriteMethods(ABC):
         it. The errors are those of `transfer`.
         """
         with self._validating():
+            warn_if_ambiguous(id)
             raw = operations.lock_operation(
-                through, valid_until=valid_until, operation_id=_one_id(id, None), key=key
+                through, valid_until=valid_until, operation_id=id, key=key
             )
         return await self._decide(raw, IdSource.of(id, key), PeriodLock, timeout_s)
 
@@ -160,7 +158,6 @@ class WriteMethods(ABC):
         if_version: Mapping[str, int] | None = None,
         if_available: Mapping[str, Mapping[str, AmountLike | None]] | None = None,
         id: IdLike | None = None,
-        transaction_id: IdLike | None = None,
         timeout_s: float | None = None,
         **details: Unpack[Details],
     ) -> Transfer:
@@ -177,8 +174,8 @@ class WriteMethods(ABC):
         request is declined.
 
         `id` is a UUID or any text, such as "order-17". A repeated call with the same id has the
-        first call's outcome. `transaction_id` is its older name. An idempotency `key` is unique
-        only per debited account, so prefer `id`.
+        first call's outcome. An idempotency `key` is unique only per debited account, so
+        prefer `id`.
 
         `Node` raises InvalidTransactionError, DeclinedError, ChainFormatError, or RefusedError if
         there is no outcome. The clients raise:
@@ -187,10 +184,10 @@ class WriteMethods(ABC):
             ConflictError, RejectedError: the ledger rejected it. Nothing was recorded.
             UnavailableError: no node could record it in time. Nothing was recorded.
             UnknownOutcomeError: it may have been recorded. Retry with the same id. If the call
-                had none, use the error's `transaction_id`.
+                had none, pass the error's `transaction_id` as `id`.
         """
         with self._validating():
-            given = _one_id(id, transaction_id)
+            warn_if_ambiguous(id)
             raw = operations.transfer_operation(
                 requested_movement(
                     source, target, amount, currency, postings, up_to=up_to, at_least=at_least
@@ -198,10 +195,10 @@ class WriteMethods(ABC):
                 hold_s=hold_s,
                 if_version=if_version,
                 if_available=if_available,
-                operation_id=given,
+                operation_id=id,
                 **details,
             )
-        return await self._decide(raw, IdSource.of(given, details.get("key")), Transfer, timeout_s)
+        return await self._decide(raw, IdSource.of(id, details.get("key")), Transfer, timeout_s)
 
     async def capture(
         self,
@@ -211,7 +208,6 @@ class WriteMethods(ABC):
         postings: Iterable[Line | NewPosting] | None = None,
         final: bool = True,
         id: IdLike | None = None,
-        transaction_id: IdLike | None = None,
         timeout_s: float | None = None,
         **details: Unpack[Details],
     ) -> Transfer:
@@ -221,8 +217,7 @@ class WriteMethods(ABC):
         account, and is taken from the debited accounts in order. `postings` have the hold's signs.
         """
         part = _Part(amount, postings, final=final)
-        ids = id, transaction_id
-        return await self._follow_up("capture", hold_id, part, ids, timeout_s, details)
+        return await self._follow_up("capture", hold_id, part, id, timeout_s, details)
 
     async def void(
         self,
@@ -231,7 +226,6 @@ class WriteMethods(ABC):
         amount: AmountLike | None = None,
         postings: Iterable[Line | NewPosting] | None = None,
         id: IdLike | None = None,
-        transaction_id: IdLike | None = None,
         timeout_s: float | None = None,
         **details: Unpack[Details],
     ) -> Transfer:
@@ -241,8 +235,7 @@ class WriteMethods(ABC):
         signs.
         """
         part = _Part(amount, postings)
-        ids = id, transaction_id
-        return await self._follow_up("void", hold_id, part, ids, timeout_s, details)
+        return await self._follow_up("void", hold_id, part, id, timeout_s, details)
 
     async def increase(
         self,
@@ -252,7 +245,6 @@ class WriteMethods(ABC):
         postings: Iterable[Line | NewPosting] | None = None,
         hold_s: int | None = None,
         id: IdLike | None = None,
-        transaction_id: IdLike | None = None,
         timeout_s: float | None = None,
         **details: Unpack[Details],
     ) -> Transfer:
@@ -262,8 +254,7 @@ class WriteMethods(ABC):
         hold's signs. Later follow-ups name the hold, not the increase. See also `transfer`.
         """
         part = _Part(amount, postings, hold_s=hold_s)
-        ids = id, transaction_id
-        return await self._follow_up("increase", hold_id, part, ids, timeout_s, details)
+        return await self._follow_up("increase", hold_id, part, id, timeout_s, details)
 
     async def reverse(
         self,
@@ -272,7 +263,6 @@ class WriteMethods(ABC):
         amount: AmountLike | None = None,
         postings: Iterable[Line | NewPosting] | None = None,
         id: IdLike | None = None,
-        transaction_id: IdLike | None = None,
         timeout_s: float | None = None,
         **details: Unpack[Details],
     ) -> Transfer:
@@ -282,22 +272,21 @@ class WriteMethods(ABC):
         in reverse order. `postings` have the opposite signs of the original. See also `transfer`.
         """
         part = _Part(amount, postings)
-        ids = id, transaction_id
-        return await self._follow_up("reverse", transfer_id, part, ids, timeout_s, details)
+        return await self._follow_up("reverse", transfer_id, part, id, timeout_s, details)
 
     async def _follow_up(
         self,
         action: FollowUpKind,
         original: IdLike,
         part: _Part,
-        ids: tuple[IdLike | None, IdLike | None],
+        given: IdLike | None,
         timeout_s: float | None,
         details: Details,
     ) -> Transfer:
         warn_if_ambiguous(original)
         original_id = self._original_id(original)
         with self._validating():
-            given = _one_id(*ids)
+            warn_if_ambiguous(given)
             raw = operations.follow_up_operation(
                 action,
                 original_id,
@@ -329,11 +318,3 @@ class WriteMethods(ABC):
     def _original_id(self, given: IdLike) -> IdLike:
         """Return the id of a follow-up's original. A subclass may reject it with its own error."""
         return given
-
-
-def _one_id(given: IdLike | None, transaction_id: IdLike | None) -> IdLike | None:
-    if given is not None and transaction_id is not None:
-        raise InvalidTransactionError("id", "must not be combined with `transaction_id`")
-    chosen = transaction_id if given is None else given
-    warn_if_ambiguous(chosen)
-    return chosen

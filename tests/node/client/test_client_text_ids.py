@@ -26,7 +26,7 @@ def test_every_write_and_read_of_a_scoped_client_takes_a_text_id(served):
     _, ada, shop = served.open()
     with served.ledger("ada") as payer, served.ledger("shop") as payee:
         payer.open_account(f"{ada}:tips", currency="EUR", id=f"{ada}:open")
-        payer.update_account(f"{ada}:tips", closed=True, transaction_id=f"{ada}:close")
+        payer.update_account(f"{ada}:tips", closed=True, id=f"{ada}:close")
         hold = payer.transfer(ada, shop, "50", "EUR", hold_s=600, id=f"{ada}:stay")
         new = NewTransfer(source=ada, target=shop, amount="1", currency="EUR", hold_s=600, id=ada)
         assert payer.transfers([new]) == payer.transfers([new])
@@ -38,9 +38,12 @@ def test_every_write_and_read_of_a_scoped_client_takes_a_text_id(served):
         assert "committed" == payer.receipt(f"{ada}:close").status
         with pytest.raises(ConflictError):
             payer.transfer(ada, shop, "1", "EUR", id=f"{ada}:open")
-        for other in ({"key": "k"}, {"transaction_id": "k"}):
-            with pytest.raises(InvalidContentError, match="id: "):
-                payer.transfer(ada, shop, "1", "EUR", id=f"{ada}:both", **other)
+        with pytest.raises(InvalidContentError, match="id: "):
+            payer.transfer(ada, shop, "1", "EUR", id=f"{ada}:both", key="k")
+        with pytest.raises(TypeError, match="transaction_id"):
+            payer.transfer(ada, shop, "1", "EUR", transaction_id=f"{ada}:old")
+        with pytest.raises(TypeError, match="transaction_id"):
+            payer.reverse(f"{ada}:open", transaction_id=f"{ada}:old")
 
 
 def test_a_prepared_file_carries_the_text(served):

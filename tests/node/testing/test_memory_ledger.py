@@ -124,7 +124,7 @@ def test_a_failed_write_is_paid_once_by_a_retry(ledger, recorded):
     with pytest.raises(UnknownOutcomeError) as caught:
         ledger.transfer("ada", "shop", "30", "EUR")
     assert (30 if recorded else 0) == ledger.account("shop").balance
-    ledger.transfer("ada", "shop", "30", "EUR", transaction_id=caught.value.transaction_id)
+    ledger.transfer("ada", "shop", "30", "EUR", id=caught.value.transaction_id)
     assert 30 == ledger.account("shop").balance
 
 
