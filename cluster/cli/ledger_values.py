@@ -47,7 +47,7 @@ def read_json_option(text: str, option: str) -> object:
 
 
 async def has_account(ledger: LedgerClient, name: str, consistency: Consistency) -> bool:
-    """Return whether an account has this name. Nodes of version 0.2 have no accounts."""
+    """Return whether an account has this name."""
     try:
         await ledger.account(name, consistency=consistency)
     except NotFoundError:

@@ -27,7 +27,7 @@ def inherited_settings(
     """Return `given` with the inherited settings, and warnings about the other shared settings.
 
     Each setting comes from the leader, or from another member if the leader does not report it.
-    Older versions report fewer settings, so the nodes in the cluster `directory` are the fallback.
+    If no member reports settings to this token, they come from the cluster `directory`.
     """
     members = sorted(
         status.members, key=lambda one: (one.name == status.leader, one.state != MemberState.SILENT)
@@ -35,23 +35,22 @@ def inherited_settings(
     reported = [one.settings for one in members if one.settings is not None]
     running = {key: value for one in reported for key, value in one.items()}
     files = [] if directory is None else sorted(directory.glob(f"*/{NODE_FILE}"))
-    is_complete = _AUDIT in running
+    is_complete = bool(reported)
     local = [read_toml(file) for file in files if not is_complete or "postgres_dsn" in running]
     if is_complete:  # the leader may be the one node that lacks the setting
         running[_AUDIT] = any(one.get(_AUDIT) == "true" for one in reported)
     elif local:
-        unreported = (*INHERITED, *COMPARED) if reported else local[0]
-        running |= {key: local[0][key] for key in unreported if key in local[0]}
+        running |= local[0]
         running[_AUDIT] = any(one.get(_AUDIT) for one in local)
     settings = {key: running[key] for key in _COPIED if key in running} | _changed(running)
     if (dsn := _complete_dsn(running.get("postgres_dsn"), local)) is not None:
         settings["postgres_dsn"] = dsn
     settings |= given
     warnings = [f"lacks the cluster's {one}. Set it" for one in _lacking(status, running, settings)]
-    if not is_complete or any(_AUDIT not in one for one in reported):
+    if not is_complete:
         warnings.append(
-            f"may lack shared settings such as {_AUDIT}, because only members newer than 0.6 "
-            "report them, and only to a token with the right to administer. Check them"
+            f"may lack shared settings such as {_AUDIT}, because members "
+            "report them only to a token with the right to administer. Check them"
         )
     return settings, warnings
 

@@ -38,10 +38,7 @@ class RawBlock(msgspec.Struct, dict=True):
 
     def __post_init__(self) -> None:
         """Fail during decoding if a field is missing, so that the stream tries another node."""
-        try:
-            _ = self.webhooks
-        except msgspec.ValidationError as error:
-            raise ValueError(f"{error}. The relay needs nodes of version 0.4 or later") from error
+        _ = self.webhooks
 
     @cached_property
     def webhooks(self) -> list[tuple[int, Webhook]]:

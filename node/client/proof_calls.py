@@ -86,7 +86,7 @@ class ProofCalls(HttpCalls):
         wanted, expected = as_uuid(operation_id), _cluster(cluster_id)
         path = f"{LEDGER_PATH}proofs/{wanted}/decision"
         parameters = query_of(account=account, size=size) | policy_parameters(policy)
-        parameters |= query_of(author="true" if author else None)  # 0.8 nodes reject `author`
+        parameters |= query_of(author="true" if author else None)
         response = await self._fetch(path, parameters, is_timed=True)
         try:
             proved = verify_decision(
@@ -190,7 +190,7 @@ class ProofCalls(HttpCalls):
         wanted = (account, balance_only, bool(short), by, *_period(first, last, by))
         path = f"{LEDGER_PATH}accounts/{path_segment(account)}/proof"
         parameters = query_of(**{"from": first}, to=last, balance_only=str(balance_only).lower())
-        parameters |= query_of(by=None if by == "time" else by)  # 0.3 nodes reject `by`
+        parameters |= query_of(by=None if by == "time" else by)
         parameters |= query_of(short="true" if short else None)
         size = None if at_index is None else at_index + 1
         parameters |= query_of(size=size) | policy_parameters(policy)

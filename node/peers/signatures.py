@@ -1,6 +1,6 @@
 """The messages with which members collect each other's signatures on heads and membership changes.
 
-Raft does not depend on them, and versions before 0.3 drop them as unknown messages.
+Raft does not depend on them.
 """
 
 from __future__ import annotations
@@ -30,14 +30,10 @@ class Period(msgspec.Struct, frozen=True, array_like=True):
     after: tuple[_Day, _Count, _Count] | None
     next: tuple[_Day, _Count, _Count] | None
     has_first_lock: bool = False
-    """Version 0.11 ignores this field, so its note without that lock is not counted or compared."""
 
 
 class Subject(msgspec.Struct, frozen=True, array_like=True):
-    """The head of `size` blocks or, at that head, an account's newest version or its `period`.
-
-    Versions before 0.5 ignore `period`, so their reply has another subject and is not counted.
-    """
+    """The head of `size` blocks or, at that head, an account's newest version or its `period`."""
 
     size: Annotated[int, msgspec.Meta(ge=1)]
     account: Annotated[str, msgspec.Meta(max_length=MAX_USER_ID_BYTES)] | None = None

@@ -495,7 +495,7 @@ class Cluster(Shape, frozen=True, kw_only=True):
     ) = None
     bulk_copy: JobProgress | None = None
     audit: JobProgress | None = None
-    version: Annotated[str, Meta(description="The node's version; null on 0.1 nodes")] | None = None
+    version: Annotated[str, Meta(description="The node's version")] | None = None
     verdict: Verdict | None = None
     chain_format: Annotated[int, Meta(ge=1, description="Accounts need format 2")] = 1
     recovery_key: Hash | None = None

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 POLL_S: Final = 0.1
 REPORT_POLLS: Final = 30
-"""The polls within which a connected member sends its first report, unless it is version 0.1."""
+"""The polls within which a connected member sends its first report."""
 
 _log = get_logger("node")
 

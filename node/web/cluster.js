@@ -40,7 +40,7 @@ async function poll(own) {
   }
 }
 
-/** Return the cluster health as `{tone, text}`. Older nodes report only the leader. */
+/** Return the cluster health as `{tone, text}`. */
 export function verdictOf({ cluster, updatedAt, isUnreachable }) {
   if (isUnreachable) {
     const name = cluster?.node ?? "This node";

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections import defaultdict
-from contextlib import suppress
 from decimal import Decimal
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -15,7 +14,6 @@ from bitnexus.cluster.bookkeeping.imports.undo import Imported, Target, schedule
 from bitnexus.cluster.bookkeeping.recording.report import SHOWN_FAULTS, ImportReport
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import confirm, counted, progress_bar, warn, write_json
-from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.protocol.account_types import Account, DeclinedError
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.protocol.input.signing import keyed_signers
@@ -137,11 +135,10 @@ class _Undo:
     async def _check_lock(self, ledger: LedgerClient) -> None:
         """Raise CommandError if a reversal would be booked in a locked period."""
         first = min((target.transfer.date for target in self._imported.targets), default=None)
-        with suppress(NotFoundError):  # a 0.3 node has no period locks
-            lock = await anext(ledger.period_locks(page_size=1), None)
-            if first and lock and first <= (lock.through or ""):
-                cause = f"the booking dates through {lock.through} are locked"
-                raise self._refusal(cause, f"Move the lock to a day before {first} first.")
+        lock = await anext(ledger.period_locks(page_size=1), None)
+        if first and lock and first <= (lock.through or ""):
+            cause = f"the booking dates through {lock.through} are locked"
+            raise self._refusal(cause, f"Move the lock to a day before {first} first.")
 
     async def _accounts(self, ledger: LedgerClient) -> dict[str, Account]:
         """Check the token's rights, and return the affected accounts that the token may read."""

@@ -267,21 +267,21 @@ def _file_tokens(clients: Iterable[ApiClient]) -> Iterator[CheckResult]:
             text = (
                 f"{client.name} is scoped to some users but has the right `transfer`, so it can "
                 "add keys to its accounts and lock the operator out: replace `transfer` with `pay` "
-                "in the access file once all nodes run version 0.4"
+                "in the access file"
             )
             yield CheckResult("tokens", Severity.ADVICE, text)
         if client.rights_for_users & {Right.PAY, Right.TRANSFER} and client.booking_days is None:
             text = (
                 f"{client.name} is scoped to some users but can choose any booking date, so its "
                 "balances by date can show money that it never held: add `booking_days = 1` to "
-                "its entry in the access file once all nodes run version 0.5"
+                "its entry in the access file"
             )
             yield CheckResult("tokens", Severity.ADVICE, text)
         if Right.RECORD in client.rights_for_users and not client.strict_ids:
             text = (
                 f"{client.name} is scoped to some users but can probe and claim ids derived from "
                 f'other users\' idempotency keys: add "{STRICT_IDS}" to its users in the access '
-                "file, unless a version 0.2 importer uses the token"
+                "file"
             )
             yield CheckResult("tokens", Severity.ADVICE, text)
 
@@ -425,7 +425,7 @@ def _versions(cluster: Cluster) -> CheckResult:
     if set(versions.values()) == {VERSION}:
         return CheckResult("versions", Severity.WELL, f"all nodes run {VERSION}")
     listed = ", ".join(
-        f"{name} runs {version}" if version else f"{name} reports no version (0.1, or not running)"
+        f"{name} runs {version}" if version else f"{name} reports no version (not running)"
         for name, version in sorted(versions.items())
     )
     text = f"{VERSION} is installed here, but {listed}"
@@ -465,7 +465,7 @@ def _settings(cluster: Cluster) -> Iterator[CheckResult]:
     if unknown := ", ".join(one.name for one in cluster.members if one.settings is None):
         text = (
             f"the settings of {unknown} were not compared. The comparison needs a token with the "
-            "right to administer, and running members of version 0.4 or later"
+            "right to administer, and running members"
         )
         yield CheckResult("settings", Severity.ADVICE, text)
 

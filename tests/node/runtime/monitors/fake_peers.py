@@ -4,11 +4,13 @@ from types import SimpleNamespace
 
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.consensus.membership.members import Member
+from bitnexus.node import VERSION
 from bitnexus.node.peers.refusals import Refusals
 from bitnexus.node.peers.report import Report, encode_report
 from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 
-REPORT = Report(0, 0, 5, 9, "", (), "0.3.0")
+REPORT = Report(0, 0, 5, 9, "", (), VERSION, echo_us=2**62)
+"""Its echo acknowledges a report, but lies in the future, so it measures no round trip."""
 IDS = (b"a" * 32, b"b" * 32, b"c" * 32)
 A, B, C = IDS
 

@@ -521,7 +521,7 @@ export interface OperationResult {
   signers?: string[];
   /** The held amounts that became available again */
   released?: Posting[];
-  /** Net, per account. 0.3 nodes omit this field */
+  /** Net, per account */
   remaining?: Posting[];
   original_after?: OriginalState;
   requested?: Requested;
@@ -776,7 +776,7 @@ export interface Transfer {
   author?: string | null;
   /** The held amounts that became available again */
   released?: Posting[];
-  /** Net, per account. 0.3 nodes omit this field */
+  /** Net, per account */
   remaining?: Posting[];
   original_after?: OriginalState;
   requested?: Requested;

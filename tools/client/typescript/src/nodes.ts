@@ -233,7 +233,7 @@ export class Nodes {
     });
     const status = response.statusCode ?? 0;
     if (status < 500 && status !== 429) this.#picker.noteResponse(node, performance.now() - began);
-    // A proxy can replace the id or add its own, and older nodes return none.
+    // A proxy can replace the id or add its own.
     const echoes = String(response.headers["x-request-id"] ?? "").match(/[^\s,]+/g) ?? [requestId];
     const clientIds = echoes.filter((echo) => echo.startsWith(REQUEST_ID_PREFIX));
     call.requestId = clientIds.length > 0 ? requestId : echoes[0];
