@@ -39,6 +39,7 @@ class AlarmCode(StrEnum):
     SPLITBRAIN = "SPLITBRAIN"
     STALLED = "STALLED"
     SUPERSEDED = "SUPERSEDED"
+    VERSION = "VERSION"
     WITNESS = "WITNESS"
     INDEX_NOSPACE = "NOSPACE for the index"
     OTHER = "OTHER"
