@@ -191,7 +191,7 @@ def test_every_setting_is_classed_as_shared_or_local():
     )
 
 
-def test_version_0_6_can_decode_the_reported_settings():
+def test_the_previous_release_can_decode_the_reported_settings():
     sent = reported(**SHARED)
     assert sent == msgspec.convert(sent, dict[str, str | int | list[str]])
 
@@ -209,16 +209,3 @@ def test_audit_log_is_inherited_even_if_the_leader_lacks_it(make, tmp_path):
     make(settings={"node1": reported(), "node2": reported(audit_all_writes=True)})
     run("cluster", "add", tmp_path, "--node", "10.0.0.4")
     assert {"audit_all_writes"} == settings_of(tmp_path / "node4").keys() & INHERITED
-
-
-def test_one_upgraded_member_does_not_hide_that_other_settings_are_unknown(make, tmp_path):
-    make(settings={"node1": {}, "node2": {}, "node3": reported()})
-    assert "may lack shared" in run("cluster", "add", tmp_path, "--node", "10.0.0.4").stderr
-
-
-def test_settings_that_version_0_6_omits_come_from_the_local_copies(make, tmp_path):
-    make(settings={"node1": {}})
-    with (tmp_path / "node2/node.toml").open("a") as file:
-        file.write("audit_all_writes = true\n")
-    assert "may lack shared" in run("cluster", "add", tmp_path, "--node", "10.0.0.4").stderr
-    assert load_config(tmp_path / "node4").audit_all_writes

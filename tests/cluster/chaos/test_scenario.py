@@ -238,6 +238,6 @@ def test_the_docs_list_every_scenario():
 
 
 def test_via_in_a_copied_scenario_is_ignored():
-    text = 'name = "copy"\n[[workload]]\nkind = "registers"\n'
+    text = HEAD + '[[workload]]\nkind = "registers"\n'
     expected = parse_scenario(text, source="copy.toml")
     assert expected == parse_scenario(text + 'via = "both"', source="copy.toml")

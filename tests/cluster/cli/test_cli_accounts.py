@@ -4,7 +4,6 @@ import pytest
 
 from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.api.handlers import date_notice
-from bitnexus.node.api.messages import query
 from tests.cluster.cli.tables import cells
 
 
@@ -84,7 +83,7 @@ def test_holds_postings_and_reversals(served, command):
     assert [ada, "75.00", "EUR"] == cells(command(f"trial-balance {ada}"))[1]
 
 
-def test_the_table_of_a_reference_shows_a_returned_payout(served, command, monkeypatch):
+def test_the_table_of_a_reference_shows_a_returned_payout(served, command):
     bank, ada, _ = served.open()
     command(f"transfer {ada} {bank} 30 EUR --hold 600 --id {ada}:payout --reference {ada}")
     command(f"capture {ada}:payout --id {ada}:paid --reference bank-7731")
@@ -94,17 +93,6 @@ def test_the_table_of_a_reference_shows_a_returned_payout(served, command, monke
     assert ["hold", "capture", "reverse"] == kinds
     assert kinds == [one["kind"] for one in command(f"{lookup} --json --show follow-ups").documents]
     assert "hold" == command(f"{lookup} --json").document["kind"]
-
-    def as_in_version_0_7(parameter, given, read=query._read):
-        if "follow_ups" in given:
-            raise query._fault("follow_ups", "is not a parameter of this endpoint")
-        return read(parameter, given)
-
-    monkeypatch.setattr(query, "_read", as_in_version_0_7)
-    older = command("transfer --reference bank-7731")
-    assert ["kind", "capture"] in cells(older)
-    assert "older than 0.8.0" in older.stderr
-    command("transfer --reference bank-7731 --show follow-ups", ExitCode.REFUSED)
 
 
 def test_names_and_amounts_may_start_with_a_dash(command):

@@ -80,7 +80,7 @@ def test_new_scoped_token_has_strict_ids_and_only_the_keys_that_0_2_accepts(file
 
 def test_booking_days_are_stored_listed_and_compared(file):
     assert ExitCode.USAGE == new(file, "ada", "--booking-days", "-1").code
-    assert "before version 0.5" in new(file, "ada", "--booking-days", "0").stdout
+    assert ExitCode.OK == new(file, "ada", "--booking-days", "0").code
     clients = run("token", "list", "--file", file, "--json").document["clients"]
     assert [None, None, 0] == [client["booking_days"] for client in clients]
     before = load_clients(file)

@@ -122,6 +122,6 @@ def test_block_that_replaces_a_removed_block_has_other_ids():
     assert removed.id != new.id
 
 
-def test_account_from_a_0_3_node_is_rejected():
-    with pytest.raises(msgspec.ValidationError, match=r"needs nodes of version 0\.4"):
+def test_an_account_with_missing_fields_is_rejected():
+    with pytest.raises(msgspec.ValidationError, match="missing required field"):
         block_of(accounts=[{"account": "ada"}])
