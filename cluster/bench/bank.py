@@ -9,13 +9,12 @@ from __future__ import annotations
 import asyncio
 import json
 from http import HTTPStatus
-from itertools import count
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 import uvloop
 
-from bitnexus.cluster.bench.connection import make_get, make_post, split_response
+from bitnexus.cluster.bench.connection import make_post, split_response
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.stage import BATCH
 from bitnexus.storage.sorted_runs import lazy_numpy as np
@@ -31,7 +30,6 @@ ACCOUNTS_PATH: Final = "/api/v1/ledger/accounts"
 TRANSFERS_PATH: Final = "/api/v1/ledger/transfers"
 _BATCH_PATH: Final = f"{TRANSFERS_PATH}/batch?timeout_ms=50000"
 """After a restart of a large ledger, a batch can wait longer than the default timeout."""
-STATEMENT_ROWS: Final = 10
 NAME: Final = "account-%07d"
 _TRANSFER: Final = f'{{"from":"{NAME}","to":"{NAME}","amount":"%02d.%02d","currency":"EUR"}}'
 _NAMES: Final = 10**7
@@ -40,8 +38,6 @@ _CENTS: Final = 10**4
 FLOOR: Final = "-10000000000"
 _OPENERS: Final = 128
 _READ_BYTES: Final = 4096
-_SKEW: Final = 6
-"""With this exponent, 1 % of the accounts take part in almost half of the postings."""
 
 SCRIPT: Final = """\
 local function name(number) return string.format("account-%07d", number) end
@@ -53,8 +49,7 @@ function init()
     local target = shape == "hot" and 0 or (source + math.random(1, accounts - 1)) % accounts
     local body = string.format('{"from":"%s","to":"%s","amount":"%d.%02d","currency":"EUR"}',
       name(source), name(target), math.random(1, 99), math.random(0, 99))
-    requests[number] = shape == "balance" and wrk.format("GET", wrk.path .. "/" .. name(source))
-      or wrk.format("POST", nil, {["Content-Type"] = "application/json"}, body)
+    requests[number] = wrk.format("POST", nil, {["Content-Type"] = "application/json"}, body)
   end
 end
 function request()
@@ -62,7 +57,7 @@ function request()
   return requests[sent]
 end
 """
-"""A wrk script for single transfers or balance reads. BENCH_SHAPE is spread, hot or balance."""
+"""A wrk script for single transfers. BENCH_SHAPE is spread or hot."""
 
 
 async def open_accounts(stage: Stage) -> None:
@@ -101,22 +96,16 @@ async def _open_in_turn(url: str, accounts: Iterator[dict[str, object]]) -> None
         writer.close()
 
 
-def transfer_requests(
-    url: str, accounts: int, *, size: int = BATCH, is_skewed: bool = False, hold_s: int = 0
-) -> Iterator[bytes]:
-    """Yield requests that each move random amounts between `size` pairs of random accounts.
-
-    With `hold_s`, the requests place holds.
-    """
+def transfer_requests(url: str, accounts: int, *, size: int = BATCH) -> Iterator[bytes]:
+    """Yield requests that each move random amounts between `size` pairs of random accounts."""
     random = np.random.default_rng()
     path = TRANSFERS_PATH if size == 1 else _BATCH_PATH
     # Writing digits into fixed columns takes a fifth of the time that formatting does.
-    start, end = (_TRANSFER % (0, 0, 0, 0))[:-1], f',"hold_s":{hold_s}}},' if hold_s else "},"
-    zeros = np.frombuffer((start + end).encode(), np.uint8)
-    rows, digits = np.tile(zeros, (BATCH, 1)), np.flatnonzero(zeros[: len(start)] == ord("0"))
+    zeros = np.frombuffer((_TRANSFER % (0, 0, 0, 0) + ",").encode(), np.uint8)
+    rows, digits = np.tile(zeros, (BATCH, 1)), np.flatnonzero(zeros == ord("0"))
 
     def choose() -> NDArray[np.int64]:
-        return (random.random(BATCH) ** (_SKEW if is_skewed else 1) * accounts).astype(np.int64)
+        return (random.random(BATCH) * accounts).astype(np.int64)
 
     while True:
         sources, targets = choose(), choose()
@@ -130,10 +119,3 @@ def transfer_requests(
         for batch in rows.reshape(BATCH // size, -1):
             text = batch[:-1].tobytes()
             yield make_post(url + path, text if size == 1 else b'{"transfers":[%b]}' % text)
-
-
-def read_requests(url: str, accounts: int, suffix: str) -> Iterator[bytes]:
-    """Yield requests that read a random account's path, followed by `suffix`."""
-    random = np.random.default_rng()
-    for _ in count():
-        yield make_get(f"{url}{ACCOUNTS_PATH}/{NAME % random.integers(accounts)}{suffix}")

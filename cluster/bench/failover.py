@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import time
 from statistics import median
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from bitnexus.cluster.bench.figures import Measure, Workload
 from bitnexus.cluster.bench.plan import LEDGER
@@ -26,21 +26,11 @@ if TYPE_CHECKING:
     from bitnexus.cluster.bench.plan import Plan, Recorder
     from bitnexus.cluster.bench.stage import Stage
 
-TUNED_HEARTBEAT_MS: Final = 20
-TUNED_ELECTION_MS: Final = (100, 200)
-
 
 async def measure_failovers(directory: Path, plan: Plan, recorder: Recorder) -> None:
-    """Measure failover with the default timeouts and with short timeouts, if the plan has them."""
-    for workload in recorder.wanted(plan, (Workload.FAILOVER, Workload.FAILOVER_TUNED)):
-        is_tuned = workload is Workload.FAILOVER_TUNED
-        options = options_for(
-            directory / ("tuned" if is_tuned else "default"),
-            nodes=3,
-            heartbeat_ms=TUNED_HEARTBEAT_MS if is_tuned else None,
-            election_timeout_ms=TUNED_ELECTION_MS if is_tuned else None,
-        )
-        async with running(options) as stage:
+    """Measure failover with the default timeouts, if the plan has that workload."""
+    for workload in recorder.wanted(plan, (Workload.FAILOVER,)):
+        async with running(options_for(directory, nodes=3)) as stage:
             times_s = [await _fail_over(stage) for _ in range(plan.failovers)]
         values = {Measure.P50_MS: 1_000 * median(times_s), Measure.WORST_MS: 1_000 * max(times_s)}
         recorder.add(LEDGER, workload, values, f"{plan.failovers} times kill -9 of the leader")

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from statistics import median
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.bench.figures import Figure, LoadPoint, Measure, Skipped, Subject, Workload
+from bitnexus.cluster.bench.figures import Figure, Measure, Skipped, Subject, Workload
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     """The values measured in one round."""
 
 LEDGER: Final = "bitnexus"
-MACHINE: Final = "this machine"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,27 +29,14 @@ class Plan:
     """Number of rounds to take the median of."""
     workloads: frozenset[Workload] = frozenset(Workload)
     failovers: int = 20
-    transactions: int = 100_000
-    """Chain size for the memory, catch-up, verification and checkpoint workloads."""
-    multiples: tuple[float, ...] = (0.25, 0.5, 1.0, 2.0, 10.0)
-    """Multiples of the measured capacity to offer, in this order."""
-    file_rows: int = 400_000
-    """Transactions in an imported file."""
     python: str = sys.executable
-    """The interpreter whose installation runs the three-node loads and the commands."""
+    """The interpreter whose installation runs the nodes under load."""
 
     def wants(self, *workloads: Workload) -> bool:
         return not self.workloads.isdisjoint(workloads)
 
 
-QUICK: Final = Plan(
-    seconds=1.0,
-    rounds=1,
-    failovers=3,
-    transactions=10_000,
-    multiples=(0.5, 1.0, 2.0),
-    file_rows=10_000,
-)
+QUICK: Final = Plan(seconds=1.0, rounds=1, failovers=3)
 """A smoke test. It is too short for meaningful results."""
 
 
@@ -78,7 +64,6 @@ class Recorder:
     report: Callable[[str], None]
     subjects: list[Subject] = field(default_factory=list)
     figures: list[Figure] = field(default_factory=list)
-    load: list[LoadPoint] = field(default_factory=list)
     skipped: list[Skipped] = field(default_factory=list)
 
     def add(

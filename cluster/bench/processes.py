@@ -9,19 +9,15 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import sys
-import threading
 import time
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NoReturn
-
-import msgspec
+from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.bench.figures import BenchError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
     from typing import TypeVar
 
     Shape = TypeVar("Shape")
@@ -96,12 +92,6 @@ def _tree(pid: int) -> Iterator[int]:
                 yield from _tree(int(child))
 
 
-async def run_program(module: str, arguments: Sequence[str], shape: type[Shape]) -> Shape:
-    """Run `python -m module` and decode its JSON output. Raises BenchError."""
-    output = await output_of(sys.executable, "-m", module, *arguments)
-    return msgspec.json.decode(output, type=shape)
-
-
 async def output_of(*command: str, environment: Mapping[str, str] | None = None) -> str:
     """Run a command and return its stdout. On failure, raise BenchError with its last lines."""
     process = await asyncio.create_subprocess_exec(
@@ -131,37 +121,3 @@ def find_in(output: str, pattern: str) -> tuple[str, ...]:
             f"the output does not match {pattern!r}: {' | '.join(output.splitlines()[-5:])}"
         )
     return found.groups()
-
-
-@asynccontextmanager
-async def serving(module: str, arguments: Sequence[str] = ()) -> AsyncIterator[str]:
-    """Run `python -m module` as a server in a `with` block. Yield the address that it prints."""
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", module, *arguments),
-        stdin=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
-    )
-    assert process.stdout is not None
-    assert process.stdin is not None
-    try:
-        line = (await process.stdout.readline()).decode().strip()
-        if not line:
-            raise BenchError(f"{module} exited before it started serving")
-        yield line
-    finally:
-        process.stdin.close()
-        await process.wait()
-
-
-def end_with_standard_input() -> None:
-    threading.Thread(target=_wait_for_end, daemon=True, name="standard input").start()
-
-
-def print_json(document: object) -> None:
-    sys.stdout.write(msgspec.json.encode(document).decode() + "\n")
-    sys.stdout.flush()
-
-
-def _wait_for_end() -> NoReturn:
-    sys.stdin.read()
-    os._exit(0)

@@ -1,4 +1,4 @@
-"""Computes ratios: this ledger against other stores and the machine's limits, and between runs.
+"""Computes ratios: this ledger against other stores, and between runs.
 
 A ratio above 1 always means better, whether higher or lower values are better for the measure.
 """
@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from bitnexus.cluster.bench.figures import Measure, Workload
-from bitnexus.cluster.bench.limits import Bound, bound_of
-from bitnexus.cluster.bench.plan import LEDGER, MACHINE
+from bitnexus.cluster.bench.plan import LEDGER
 
 if TYPE_CHECKING:
     from bitnexus.cluster.bench.figures import Figure, Result
@@ -21,31 +20,14 @@ if TYPE_CHECKING:
 NOISE: Final = 0.05
 """Relative differences up to this size also occur between two runs of the same commit."""
 
-AT_THE_PORT: Final = {
-    Workload.SEQUENTIAL: Workload.PORT_SEQUENTIAL,
-    Workload.SINGLE_64: Workload.PORT_64,
-    Workload.SINGLE_256: Workload.PORT_256,
-    Workload.BATCHED: Workload.PORT_READY,
-}
-"""The client port equivalent of each HTTP workload. All stores use pre-encoded batches."""
 AS_PLAIN: Final = {
     Workload.TRANSFER_SEQUENTIAL: Workload.SEQUENTIAL,
     Workload.TRANSFER_64: Workload.SINGLE_64,
     Workload.TRANSFER_HOT: Workload.SINGLE_64,
     Workload.TRANSFER_BATCHED: Workload.BATCHED,
-    Workload.MIXED: Workload.BATCHED,
 }
 """The workload of plain records with which each transfer workload is compared."""
 PLAIN_RECORDS: Final = "our plain records"
-
-
-@dataclass(frozen=True, slots=True)
-class Share:
-    """A figure and the fraction of its bound that it reaches, at most 1."""
-
-    figure: Figure
-    bound: Bound
-    share: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,41 +53,21 @@ class Comparison:
         return "worse" if self.ratio < 1 - NOISE else "same"
 
 
-def shares_of(result: Result) -> list[Share]:
-    """Return this ledger's figures that have a bound in the same run, as fractions of it."""
-    shares = []
-    for figure in result.figures:
-        bound = bound_of(figure, result.figures) if figure.subject == LEDGER else None
-        if bound is not None:
-            value = times_better(figure, figure.value, bound.value)
-            shares.append(Share(figure, bound, value))
-    return shares
-
-
 def peers_of(result: Result) -> list[PeerRatio]:
     """Compare this ledger with each other store, and its transfers with its plain records.
 
     The ratios are sorted by workload and measure.
     """
     ours = {(one.workload, one.measure): one for one in result.figures if one.subject == LEDGER}
-    own_protocol = {one.name: one.own_protocol for one in result.subjects}
     ratios = []
     for (workload, measure), transfers in ours.items():
         if workload in AS_PLAIN and (plain := ours.get((AS_PLAIN[workload], measure))):
             ratio = times_better(transfers, transfers.value, plain.value)
             ratios.append(PeerRatio(transfers, replace(plain, subject=PLAIN_RECORDS), ratio))
     for theirs in result.figures:
-        if theirs.subject in {LEDGER, MACHINE}:
-            continue
-        alike = [theirs.workload]
-        if theirs.workload in AT_THE_PORT and theirs.workload in own_protocol.get(
-            theirs.subject, ()
-        ):
-            alike.append(AT_THE_PORT[theirs.workload])
-        for workload in alike:
-            own = ours.get((workload, theirs.measure))
-            if own is not None:
-                ratios.append(PeerRatio(own, theirs, times_better(own, own.value, theirs.value)))
+        own = ours.get((theirs.workload, theirs.measure))
+        if theirs.subject != LEDGER and own is not None:
+            ratios.append(PeerRatio(own, theirs, times_better(own, own.value, theirs.value)))
     workloads, measures = list(Workload), list(Measure)
     return sorted(
         ratios,

@@ -1,4 +1,4 @@
-"""Runs a benchmark plan: the machine's limits first, then the ledger's workloads.
+"""Runs the ledger's workloads of a benchmark plan.
 
 A workload that fails is recorded as skipped, and the run continues.
 """
@@ -12,16 +12,11 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.bench.commands import COMMANDS, measure_commands
 from bitnexus.cluster.bench.failover import measure_failovers
-from bitnexus.cluster.bench.figures import BenchError, Measure, Result, Subject, Workload
-from bitnexus.cluster.bench.growth import measure_archive, measure_catch_up, measure_memory
-from bitnexus.cluster.bench.limits import measure_limits
-from bitnexus.cluster.bench.loads import LOADS, STALLS, measure_loads
+from bitnexus.cluster.bench.figures import BenchError, Result, Subject, Workload
+from bitnexus.cluster.bench.loads import LOADS, measure_loads
 from bitnexus.cluster.bench.machine import describe_commit, describe_machine, describe_versions
-from bitnexus.cluster.bench.overload import measure_overload
 from bitnexus.cluster.bench.plan import LEDGER, Recorder
-from bitnexus.cluster.bench.processes import idle_percent
 from bitnexus.cluster.bench.secure_loads import SECURE_LOADS, SPREAD_HOSTS, measure_secure_loads
 from bitnexus.cluster.bench.stage import options_for, running
 from bitnexus.cluster.bench.wrk import find_wrk
@@ -35,38 +30,13 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.bench.figures import Machine
     from bitnexus.cluster.bench.plan import Plan
-    from bitnexus.cluster.bench.stage import Stage
     from bitnexus.cluster.bench.wrk import Wrk
 
-_OTHER_SIZES: Final = {Workload.NODES_1: 1, Workload.NODES_5: 5}
-_LIMITS: Final = (
-    Workload.FDATASYNC,
-    Workload.LMDB_1,
-    Workload.LMDB_3,
-    Workload.ZEROMQ,
-    Workload.SHA256,
-    Workload.ED25519,
-    Workload.HTTP_ECHO,
-)
-_ON_CLUSTERS_OF_THEIR_OWN: Final = (
-    {Workload.NODES_1},
-    {Workload.NODES_5},
-    {Workload.PAYMENTS_SPREAD},
-    {Workload.FAILOVER},
-    {Workload.FAILOVER_TUNED},
-    {Workload.CATCH_UP},
-    {Workload.VERIFY, Workload.CHECKPOINT, Workload.BARE_COPY},
-    COMMANDS,
-)
-"""Each set of workloads shares one cluster."""
 _ON_THREE_NODES: Final = (
-    {Workload.IDLE},
-    {Workload.MEMORY},
-    *({load, STALLS.get(load, load)} for load in LOADS if load not in _OTHER_SIZES),
-    {Workload.OVERLOAD},
+    *({load} for load in LOADS),
     set(SECURE_LOADS) - {Workload.PAYMENTS_SPREAD},
 )
-"""Workloads that run in this order on one cluster. The first two need an empty chain."""
+"""Workloads that run in this order on one cluster."""
 _EXPECTED: Final = (BenchError, ClusterError, LedgerClientError, OSError, TimeoutError)
 
 
@@ -77,16 +47,18 @@ async def measure(plan: Plan, *, report: Callable[[str], None]) -> Result:
         directory = Path(name)
         wrk = find_wrk(directory)
         machine = describe_machine(directory)
-        for limit in _LIMITS:
-            part = _only(plan, {limit})
-            await try_part(part, partial(measure_limits, directory, part, recorder, wrk), recorder)
         part = _only(plan, set().union(*_ON_THREE_NODES))
         await try_part(
             part, partial(_measure_three, directory / "three", part, recorder, wrk), recorder
         )
-        for workloads in _ON_CLUSTERS_OF_THEIR_OWN:
-            part = _only(plan, workloads)
-            await try_part(part, partial(_measure_alone, directory, part, recorder, wrk), recorder)
+        part = _only(plan, {Workload.PAYMENTS_SPREAD})
+        await try_part(
+            part, partial(_measure_spread, directory / "spread", part, recorder), recorder
+        )
+        part = _only(plan, {Workload.FAILOVER})
+        await try_part(
+            part, partial(measure_failovers, directory / "failover", part, recorder), recorder
+        )
     return result_of(plan, machine, recorder)
 
 
@@ -105,7 +77,6 @@ def result_of(plan: Plan, machine: Machine, recorder: Recorder) -> Result:
         rounds=plan.rounds,
         subjects=tuple(recorder.subjects),
         figures=tuple(recorder.figures),
-        load=tuple(recorder.load),
         skipped=tuple(recorder.skipped),
     )
 
@@ -138,30 +109,10 @@ async def _measure_three(directory: Path, plan: Plan, recorder: Recorder, wrk: W
     async with running(options_for(directory, nodes=3, python=plan.python)) as stage:
         for workloads in _ON_THREE_NODES:
             part = _only(plan, workloads)
-            await try_part(part, partial(_measure_stage, stage, part, recorder, wrk), recorder)
+            await try_part(part, partial(measure_loads, stage, part, recorder, wrk), recorder)
 
 
-async def _measure_stage(stage: Stage, plan: Plan, recorder: Recorder, wrk: Wrk | None) -> None:
-    for workload in recorder.wanted(plan, (Workload.IDLE,)):
-        await stage.rest()
-        used = await idle_percent(stage.all_processes(), plan.seconds)
-        recorder.add(LEDGER, workload, {Measure.CORE_PERCENT: used})
-    await measure_memory(stage, plan, recorder)
-    await measure_loads(stage, plan, recorder, wrk)
-    await measure_overload(stage, plan, recorder)
-
-
-async def _measure_alone(directory: Path, plan: Plan, recorder: Recorder, wrk: Wrk | None) -> None:
-    for workload, nodes in _OTHER_SIZES.items():
-        if not plan.wants(workload):
-            continue
-        async with running(options_for(directory / f"nodes-{nodes}", nodes=nodes)) as stage:
-            await measure_loads(stage, _only(plan, {workload}), recorder, wrk)
-    if plan.wants(Workload.PAYMENTS_SPREAD):
-        options = options_for(directory / "spread", nodes=3, python=plan.python, hosts=SPREAD_HOSTS)
-        async with running(options) as stage:
-            await measure_secure_loads({LEDGER: stage}, plan, recorder)
-    await measure_failovers(directory, plan, recorder)
-    await measure_catch_up(directory / "catch-up", plan, recorder)
-    await measure_archive(directory / "archive", plan, recorder)
-    await measure_commands(directory / "commands", plan, recorder)
+async def _measure_spread(directory: Path, plan: Plan, recorder: Recorder) -> None:
+    options = options_for(directory, nodes=3, python=plan.python, hosts=SPREAD_HOSTS)
+    async with running(options) as stage:
+        await measure_secure_loads({LEDGER: stage}, plan, recorder)

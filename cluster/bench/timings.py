@@ -5,7 +5,6 @@ Percentiles use the nearest-rank method, without interpolation.
 
 from __future__ import annotations
 
-import asyncio
 import gc
 import math
 import os
@@ -17,7 +16,7 @@ from typing import TYPE_CHECKING, Self
 from bitnexus.cluster.bench.figures import Measure
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
     from random import Random
 
 
@@ -100,22 +99,3 @@ def repeat(work: Callable[[], object], seconds: float) -> list[float]:
         latencies_s.append(later - now)
         now = later
     return latencies_s
-
-
-async def keep_calling(calls: Iterable[Callable[[], Awaitable[object]]], seconds: float) -> Timings:
-    """Run each call in its own closed loop for `seconds`, and return the combined timings."""
-    latencies_s: list[float] = []
-    started = time.perf_counter()
-
-    async def work(call: Callable[[], Awaitable[object]]) -> None:
-        now = time.perf_counter()
-        while now - started < seconds:
-            await call()
-            later = time.perf_counter()
-            latencies_s.append(later - now)
-            now = later
-
-    async with asyncio.TaskGroup() as group:
-        for call in calls:
-            group.create_task(work(call))
-    return Timings.of(latencies_s, elapsed_s=time.perf_counter() - started)

@@ -1,7 +1,7 @@
-"""`python -m tools.bench`: benchmarks this ledger, its peers and the machine's limits in one run.
+"""`python -m tools.bench`: benchmarks this ledger and its peers in one run.
 
     python -m tools.bench [--quick] [--only SUBJECT]... [--workload NAME]...
-                          [--transfers] [--baseline PYTHON]
+                          [--baseline PYTHON]
                           [--output FILE.json] [--pictures DIRECTORY]
 
 It prints all figures and the ratios between this ledger and each peer. `bitnexus bench show` prints
@@ -22,8 +22,7 @@ from bitnexus.cluster.bench.figures import BenchError, Workload, write_result
 from bitnexus.cluster.bench.plan import LEDGER, make_plan
 from bitnexus.cluster.bench.report import print_result, write_pictures
 from bitnexus.cluster.local.process import raise_file_limit
-from tools.bench.double_entry import DoubleEntry
-from tools.bench.run import PEERS, TRANSFERS, run_all
+from tools.bench.run import PEERS, run_all
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -68,11 +67,6 @@ def make_parser() -> argparse.ArgumentParser:
         help="run only this workload, named as in the results table",
     )
     parser.add_argument(
-        "--transfers",
-        action="store_true",
-        help="compare transfers with SQL and with plain records, and time the commands",
-    )
-    parser.add_argument(
         "--baseline",
         type=Path,
         metavar="PYTHON",
@@ -90,9 +84,6 @@ def main() -> int:
     if arguments.baseline and not shutil.which(arguments.baseline):
         _say(f"tools.bench: --baseline {arguments.baseline} is not an executable file")
         return 1
-    if arguments.transfers:
-        arguments.only = arguments.only or [LEDGER, DoubleEntry.name]
-        arguments.workload = arguments.workload or TRANSFERS
     plan = make_plan(
         quick=arguments.quick,
         seconds=arguments.seconds,

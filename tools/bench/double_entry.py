@@ -4,19 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from contextlib import AsyncExitStack
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import psycopg
-import uvloop
 
-from bitnexus.cluster.bench import client_transfers
 from bitnexus.cluster.bench.figures import BenchError, Workload
 from bitnexus.cluster.bench.secure_loads import MIXES, READ_PAGES
 from bitnexus.cluster.bench.stage import ACCOUNTS, BATCH
-from bitnexus.cluster.bench.timings import keep_calling
 from tools.bench import payments
 from tools.bench.loads import pgbench
 from tools.bench.postgres import NO_TLS, PRIMARY, Postgres, enable_tls, programs_on_path
@@ -35,7 +30,6 @@ _SCRIPTS: Final = {
     Workload.TRANSFER_SEQUENTIAL: _SPREAD,
     Workload.TRANSFER_64: _SPREAD,
     Workload.TRANSFER_HOT: f"{_SOURCE}SELECT transfer(uuidv7(), :a, 0, 100);",
-    Workload.BALANCE_64: f"{_SOURCE}SELECT * FROM accounts WHERE id = :a;",  # noqa: S608 - constants
     Workload.TRANSFER_BATCHED: (
         f"SELECT count(transfer(uuidv7(), a, (a + random(1, {_LAST})) % {ACCOUNTS}, 100)) "  # noqa: S608 - constants
         f"FROM (SELECT random(0, {_LAST}) AS a FROM generate_series(1, {BATCH})) sources;"
@@ -47,15 +41,12 @@ class DoubleEntry(Postgres):
     """Accounts, transfers and entries in tables, with one function call per transfer."""
 
     name = "SQL double entry"
-    workloads = (*_SCRIPTS, Workload.TRANSFER_TASKS, *MIXES)
+    workloads = (*_SCRIPTS, *MIXES)
     notes = {  # noqa: RUF012 - never changed
         Workload.TRANSFER_BATCHED: "one client, because concurrent batches deadlock",
-        Workload.TRANSFER_TASKS: f"{client_transfers.NOTE}, through psycopg",
         **{workload: mix.note for workload, mix in MIXES.items()},
     }
-    throughput_only = frozenset({Workload.BALANCE_64, Workload.TRANSFER_BATCHED})
-    """pgbench reports zero latency for a response that is available immediately."""
-    has_resources = False
+    throughput_only = frozenset({Workload.TRANSFER_BATCHED})
     _tls_dsn: str | None = None
     _has_dormant = False
 
@@ -86,26 +77,7 @@ class DoubleEntry(Postgres):
             if self._tls_dsn is None:
                 raise BenchError(NO_TLS)
             return await mix.run(sys.executable, payments.__file__, seconds, self._tls_dsn)
-        if workload is Workload.TRANSFER_TASKS:
-            return await asyncio.to_thread(uvloop.run, _run_tasks(self.dsn, clients, seconds))
         sql, directory = _SCRIPTS[workload] + "\n", self.directory
         return await pgbench(
             sql, clients=clients, seconds=seconds, directory=directory, dsn=self.dsn
         )
-
-
-async def _run_tasks(dsn: str, tasks: int, seconds: float) -> Timings:
-    """Run single transfers through psycopg, with prepared statements and a connection per task."""
-
-    async def transfer(cursor: psycopg.AsyncCursor) -> None:
-        values = client_transfers.random_transfer(ACCOUNTS)
-        await cursor.execute("SELECT transfer(uuidv7(), %s::int, %s::int, %s::bigint)", values)
-        if await cursor.fetchone() != (True,):
-            raise BenchError("the SQL baseline declined a transfer")
-
-    async with AsyncExitStack() as opened:
-        cursors = []
-        for _ in range(tasks):
-            one = await psycopg.AsyncConnection.connect(dsn, autocommit=True, prepare_threshold=0)
-            cursors.append((await opened.enter_async_context(one)).cursor())
-        return await keep_calling([partial(transfer, cursor) for cursor in cursors], seconds)

@@ -1,7 +1,7 @@
 """Benchmarks a three-member etcd cluster on loopback, with one key per transaction.
 
-wrk loads the JSON gateway. h2load loads gRPC with a prebuilt request, either `/etcdserverpb.KV/Put`
-or `/Txn` with 100 puts. The protobuf messages are encoded by hand below. h2load cannot see the gRPC
+wrk loads the JSON gateway. h2load loads gRPC with a prebuilt request, `/etcdserverpb.KV/Txn` with
+100 puts. The protobuf messages are encoded by hand below. h2load cannot see the gRPC
 status, so the store's revision is compared before and after the load.
 """
 
@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import httpx
 
-from bitnexus.cluster.bench.failover import TUNED_ELECTION_MS, TUNED_HEARTBEAT_MS
 from bitnexus.cluster.bench.figures import BenchError, Workload
 from bitnexus.cluster.bench.stage import wait_until
 from bitnexus.cluster.bench.wrk import MISSING, find_wrk
@@ -35,7 +34,6 @@ if TYPE_CHECKING:
     from bitnexus.cluster.bench.timings import Timings
 
 MEMBERS: Final = ("m1", "m2", "m3")
-KEY_DIGITS: Final = 16
 PUT_SCRIPT: Final = """
 local next_key = tonumber(os.getenv("BENCH_FIRST_KEY"))
 local value = os.getenv("BENCH_VALUE")
@@ -47,12 +45,9 @@ function request()
   return wrk.format(nil, nil, nil, string.format('{"key":"%016d","value":"%s"}', next_key, value))
 end
 """
-_GRPC: Final = (Workload.PORT_SEQUENTIAL, Workload.PORT_64, Workload.PORT_256)
-_GRPC_NOTE: Final = "gRPC; always the same keys"
 _VALUE: Final = base64.b64encode(CONTENT.encode()).decode()
 _READ_KEY: Final = base64.b64encode(b"key to read").decode()
 _KEYS_OF_A_RUN: Final = 10**9
-_LOADERS: Final = 8
 _ATTEMPT_EVERY_S: Final = 0.02
 
 
@@ -60,28 +55,18 @@ class Etcd(Store):
     name = "etcd"
     install = "install Debian's packages etcd-server, wrk and, for gRPC, nghttp2-client"
     acknowledgement = "on the disks of a majority of three members, fsynced"
-    own_protocol = (Workload.BATCHED,)
-    workloads = (
-        Workload.SEQUENTIAL,
-        Workload.SINGLE_64,
-        Workload.SINGLE_256,
-        Workload.READ_64,
-        Workload.LOCAL_READ_64,
-        *_GRPC,
-        Workload.BATCHED,
-    )
-    failovers = (Workload.FAILOVER, Workload.FAILOVER_TUNED)
+    workloads = (Workload.SEQUENTIAL, Workload.SINGLE_64, Workload.READ_64, Workload.BATCHED)
+    failovers = (Workload.FAILOVER,)
     batch = 100
     """The size that etcd recommends for a transaction. Its default limit is 128 operations."""
     notes = {  # noqa: RUF012 - declared ClassVar in the base class
-        **dict.fromkeys(_GRPC, _GRPC_NOTE),
-        Workload.BATCHED: f"transactions of {batch} puts over {_GRPC_NOTE}",
+        Workload.BATCHED: f"transactions of {batch} puts over gRPC; always the same keys",
     }
     throughput_only = frozenset({Workload.BATCHED})
     """The latency of 100 puts is not comparable with that of the others' 1,000 transactions."""
 
-    def __init__(self, directory: Path, *, is_tuned: bool = False) -> None:
-        super().__init__(directory, is_tuned=is_tuned)
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
         urls = [f"http://{HOST}:{port}" for port in free_ports(HOST, 2 * len(MEMBERS))]
         self.urls = dict(zip(MEMBERS, urls, strict=False))
         self._peers = dict(zip(MEMBERS, urls[len(MEMBERS) :], strict=True))
@@ -109,7 +94,7 @@ class Etcd(Store):
 
     def _command(self, name: str) -> list[str]:
         initial_cluster = ",".join(f"{member}={url}" for member, url in self._peers.items())
-        command = [
+        return [
             *(str(shutil.which("etcd")), "--name", name, "--logger", "zap"),
             *("--data-dir", str(self.directory / name), "--log-level", "error"),
             *("--listen-client-urls", self.urls[name], "--advertise-client-urls", self.urls[name]),
@@ -117,11 +102,6 @@ class Etcd(Store):
             *("--initial-advertise-peer-urls", self._peers[name]),
             *("--initial-cluster", initial_cluster, "--initial-cluster-token", self.directory.name),
         ]
-        if self.is_tuned:
-            command += ["--heartbeat-interval", str(TUNED_HEARTBEAT_MS)]
-            # etcd randomizes the timeout up to twice this value, which matches this ledger.
-            command += ["--election-timeout", str(TUNED_ELECTION_MS[0])]
-        return command
 
     async def _is_led(self) -> bool:
         """Return True if all members agree on a leader. Raise BenchError if a member exited."""
@@ -152,16 +132,13 @@ class Etcd(Store):
         """Load the leader with wrk, or with h2load for gRPC."""
         url, value = self.urls[self.leader], CONTENT.encode()
         if workload is Workload.BATCHED:
-            return await self._post("Txn", txn_request(value, self.batch), clients, seconds)
-        if workload in _GRPC:
-            return await self._post("Put", put_request(b"one key", value), clients, seconds)
+            return await self._post(txn_request(value, self.batch), clients, seconds)
         wrk = find_wrk(self.directory)
         if wrk is None:
             raise BenchError(MISSING)
-        if workload in {Workload.READ_64, Workload.LOCAL_READ_64}:
+        if workload is Workload.READ_64:
             await self.call(url, "kv/put", {"key": _READ_KEY, "value": _VALUE})
-            wanted = {"key": _READ_KEY, "serializable": workload is Workload.LOCAL_READ_64}
-            body = json.dumps(wanted).encode()
+            body = json.dumps({"key": _READ_KEY}).encode()
             return await wrk.post(f"{url}/v3/kv/range", body, clients=clients, seconds=seconds)
         first = str(_KEYS_OF_A_RUN * next(self._runs))
         return await wrk.run(
@@ -172,7 +149,7 @@ class Etcd(Store):
             environment={"BENCH_FIRST_KEY": first, "BENCH_VALUE": _VALUE},
         )
 
-    async def _post(self, method: str, message: bytes, clients: int, seconds: int) -> Timings:
+    async def _post(self, message: bytes, clients: int, seconds: int) -> Timings:
         """Send one gRPC message repeatedly, and check that every request was written."""
         if shutil.which("h2load") is None:
             raise BenchError("h2load is missing: install Debian's package nghttp2-client")
@@ -180,7 +157,7 @@ class Etcd(Store):
         posted.write_bytes(frame(message))
         before = await self._revision()
         timings = await h2load(
-            f"{self.urls[self.leader]}/etcdserverpb.KV/{method}",
+            f"{self.urls[self.leader]}/etcdserverpb.KV/Txn",
             posted,
             clients=clients,
             seconds=seconds,
@@ -196,20 +173,6 @@ class Etcd(Store):
     async def _revision(self) -> int:
         response = await self.call(self.urls[self.leader], "kv/range", {"key": "AA=="})
         return int(response["header"]["revision"])
-
-    async def fill(self, transactions: int) -> str:
-        firsts = iter(range(0, transactions, self.batch))
-
-        async def load() -> None:
-            for first in firsts:
-                puts = [
-                    {"request_put": {"key": f"{key:0{KEY_DIGITS}d}", "value": _VALUE}}
-                    for key in range(first, first + self.batch)
-                ]
-                await self.call(self.urls[self.leader], "kv/txn", {"success": puts})
-
-        await asyncio.gather(*(load() for _ in range(_LOADERS)))
-        return f"the leader, after {transactions:,} puts"
 
     async def fail_over(self) -> None:
         """Kill the leader, then start a write to a survivor every 20 ms until one succeeds."""

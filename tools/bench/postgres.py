@@ -57,8 +57,8 @@ class Postgres(Store):
     programs: Path | None = None
     """The directory of the server's programs. None selects the embedded PostgreSQL."""
 
-    def __init__(self, directory: Path, *, is_tuned: bool = False) -> None:
-        super().__init__(directory, is_tuned=is_tuned)
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
         self.servers: dict[str, EmbeddedPostgres] = {}
         self.dsns: dict[str, str] = {}
 

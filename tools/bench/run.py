@@ -19,10 +19,9 @@ import httpx
 import msgspec
 import psycopg
 
-from bitnexus.cluster.bench.commands import COMMANDS
 from bitnexus.cluster.bench.figures import BenchError, Result, Workload
+from bitnexus.cluster.bench.loads import LOADS
 from bitnexus.cluster.bench.plan import LEDGER, Recorder, merge
-from bitnexus.cluster.bench.ratios import AS_PLAIN, AT_THE_PORT
 from bitnexus.cluster.bench.run import measure as measure_ledger
 from bitnexus.cluster.bench.run import result_of, try_part
 from bitnexus.cluster.bench.secure_loads import SECURE_LOADS, measure_secure_loads
@@ -39,48 +38,11 @@ if TYPE_CHECKING:
     from tools.bench.store import Store
 
 PEERS: Final[tuple[type[Store], ...]] = (Etcd, DoubleEntry)
-_SECURE_ON_BASELINE: Final = frozenset(SECURE_LOADS) - {Workload.MANY_BALANCES_8}
-"""The clients before release 0.11 lack `get_accounts`."""
-ON_BASELINE: Final = frozenset(
-    {
-        *AT_THE_PORT,
-        *AT_THE_PORT.values(),
-        Workload.BATCHED_RANDOM,
-        Workload.READ_64,
-        Workload.LOCAL_READ_64,
-        Workload.TRANSFER_SEQUENTIAL,
-        Workload.TRANSFER_64,
-        Workload.TRANSFER_TASKS,
-        Workload.TRANSFER_BATCHED,
-        Workload.HOLD_BATCHED,
-        Workload.EXPIRY,
-        *_SECURE_ON_BASELINE,
-    }
-)
-"""The workloads that a baseline release runs in every round."""
-TRANSFERS: Final = frozenset(
-    {
-        *AS_PLAIN,
-        *AS_PLAIN.values(),
-        Workload.BATCHED_RANDOM,
-        Workload.BALANCE_64,
-        Workload.TRANSFER_TASKS,
-        Workload.STALL,
-        Workload.TRANSFER_STALL,
-        Workload.TRANSFER_SIGNED,
-        Workload.SIGNED_STALL,
-        Workload.ED25519,
-        *SECURE_LOADS,
-        *(Workload.HOLD_BATCHED, Workload.CAPTURE_BATCHED, Workload.EXPIRY),
-        *COMMANDS,
-    }
-)
-"""The workloads that `--transfers` selects."""
 BASELINE: Final = "baseline release"
-PAIRED: Final = _SECURE_ON_BASELINE - {Workload.PAYMENTS_SPREAD}
+PAIRED: Final = frozenset(SECURE_LOADS) - {Workload.PAYMENTS_SPREAD}
 """The workloads that alternate with a baseline in short turns. Spreading needs a steady load."""
-IN_TURNS: Final = ON_BASELINE | TRANSFERS - COMMANDS
-"""The ledger's workloads that run in every round. Its other workloads run once."""
+IN_TURNS: Final = frozenset({*LOADS, *SECURE_LOADS})
+"""The workloads that the ledger and a baseline run in every round. The others run once."""
 STEP_TIMEOUT_S: Final = 900.0
 _EXPECTED: Final = (BenchError, OSError, httpx.HTTPError, psycopg.Error)
 """Errors that mean a peer failed. Any other error is a bug in the benchmark and ends the run."""
@@ -94,14 +56,13 @@ async def run_all(
     report: Callable[[str], None],
     baseline: Path | None = None,
 ) -> Result:
-    """Measure the ledger, the machine and the installed peers.
+    """Measure the ledger and the installed peers.
 
     `baseline` is the interpreter of an environment with another release, which is also a peer.
     """
     ours = plan.workloads if with_ledger else frozenset[Workload]()
     base = await measure_ledger(replace(plan, workloads=ours - IN_TURNS), report=report)
-    recorder = Recorder(report, [*base.subjects], [*base.figures], [*base.load], [*base.skipped])
-    await _measure_baseline(baseline, replace(plan, workloads=ours & COMMANDS), recorder)
+    recorder = Recorder(report, [*base.subjects], [*base.figures], [*base.skipped])
     present = [peer for peer in peers if peer.version() is not None]
     for peer in peers:
         if peer not in present:
@@ -120,7 +81,7 @@ async def run_all(
         if ours & IN_TURNS:
             turn = replace(plan, workloads=ours & IN_TURNS, rounds=1)
             results.append(await measure_ledger(turn, report=recorder.report))
-            await _measure_baseline(baseline, replace(turn, workloads=ours & ON_BASELINE), recorder)
+            await _measure_baseline(baseline, turn, recorder)
         for measured in results:
             recorder.subjects += measured.subjects
             recorder.figures += measured.figures
@@ -157,10 +118,9 @@ async def _measure_baseline(python: Path | None, plan: Plan, recorder: Recorder)
 async def take_turn(peer: type[Store], plan: Plan, recorder: Recorder, *, is_last: bool) -> bool:
     """Start a peer and measure one round. Return False if it fails to start.
 
-    Idle CPU, memory and failover are measured only in the last round.
+    Failover is measured only in the last round.
     """
-    resources = (Workload.IDLE, Workload.MEMORY) if peer.has_resources else ()
-    once = (resources, peer.failovers) if is_last else ((), ())
+    failovers = peer.failovers if is_last else ()
     recorder.report(f"{peer.name}: starting")
     with tempfile.TemporaryDirectory(prefix="bitnexus-bench-") as name:
         is_started = False
@@ -168,7 +128,7 @@ async def take_turn(peer: type[Store], plan: Plan, recorder: Recorder, *, is_las
             async with peer.running(Path(name)) as store:
                 is_started = True
                 recorder.subjects.append(peer.subject())
-                for workload in (*once[0], *peer.workloads, *once[1]):
+                for workload in (*peer.workloads, *failovers):
                     if plan.wants(workload):
                         await _take_step(store, workload, plan, recorder)
         except _EXPECTED as error:

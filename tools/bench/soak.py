@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, Final
 import uvloop
 
 from bitnexus.cluster.bench import payments
-from bitnexus.cluster.bench.echo import body_bytes
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.processes import (
     cpu_s,
@@ -76,7 +75,8 @@ class _Receiver:
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(asyncio.IncompleteReadError, ConnectionError):
             while head := await reader.readuntil(b"\r\n\r\n"):
-                await reader.readexactly(body_bytes(head))
+                length = head.lower().partition(b"\r\ncontent-length:")[2].partition(b"\r\n")[0]
+                await reader.readexactly(int(length))
                 place = tuple(map(int, find_in(head.decode(), r"msg_(\d+)_(\d+)_")))
                 if place > self.place:
                     self.received, self.place = self.received + 1, place

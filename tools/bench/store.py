@@ -9,9 +9,8 @@ from contextlib import asynccontextmanager, suppress
 from statistics import median
 from typing import TYPE_CHECKING, ClassVar, Final, Protocol, Self
 
-from bitnexus.cluster.bench.failover import TUNED_ELECTION_MS, TUNED_HEARTBEAT_MS
 from bitnexus.cluster.bench.figures import BenchError, Measure, Subject, Workload
-from bitnexus.cluster.bench.processes import cpu_s, idle_percent, own_memory_mib, with_children
+from bitnexus.cluster.bench.processes import cpu_s, with_children
 from bitnexus.cluster.bench.secure_loads import MIXES
 from bitnexus.cluster.bench.stage import BATCH, transaction
 
@@ -28,26 +27,15 @@ CONTENT: Final = json.dumps(transaction())
 CLIENTS: Final = {
     Workload.SEQUENTIAL: 1,
     Workload.SINGLE_64: 64,
-    Workload.SINGLE_256: 256,
     Workload.READ_64: 64,
-    Workload.LOCAL_READ_64: 64,
-    Workload.PORT_SEQUENTIAL: 1,
-    Workload.PORT_64: 64,
-    Workload.PORT_256: 256,
     Workload.BATCHED: 8,
     Workload.TRANSFER_SEQUENTIAL: 1,
     Workload.TRANSFER_64: 64,
-    Workload.TRANSFER_TASKS: 64,
     Workload.TRANSFER_HOT: 64,
     Workload.TRANSFER_BATCHED: 1,
-    Workload.BALANCE_64: 64,
     **{workload: mix.tasks or mix.processes for workload, mix in MIXES.items()},
 }
 """The number of closed-loop clients for each workload."""
-TUNED_NOTE: Final = (
-    f"heartbeat {TUNED_HEARTBEAT_MS} ms, "
-    f"election timeout {TUNED_ELECTION_MS[0]} to {TUNED_ELECTION_MS[1]} ms"
-)
 _FAILOVER_DEADLINE_S: Final = 30.0
 
 
@@ -67,12 +55,9 @@ class Store(ABC):
     """Installation instructions, such as "install Debian's package etcd-server"."""
     acknowledgement: ClassVar[str]
     """What an acknowledged write means, such as "on the disks of a majority, fsynced"."""
-    own_protocol: ClassVar[tuple[Workload, ...]] = ()
     workloads: ClassVar[tuple[Workload, ...]]
     """The supported workloads, in the order to run them."""
     failovers: ClassVar[tuple[Workload, ...]] = ()
-    has_resources: ClassVar[bool] = True
-    """True if the idle CPU and the memory are measured, which requires `fill`."""
     batch: ClassVar[int] = BATCH
     """Transactions per batch request."""
     notes: ClassVar[Mapping[Workload, str]] = {}
@@ -83,10 +68,8 @@ class Store(ABC):
     leader: str
     servers: Mapping[str, Server]
 
-    def __init__(self, directory: Path, *, is_tuned: bool = False) -> None:
-        """`is_tuned` selects the short timeouts of the tuned failover workload."""
+    def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.is_tuned = is_tuned
 
     @staticmethod
     @abstractmethod
@@ -104,10 +87,6 @@ class Store(ABC):
     async def prepare(self, workload: Workload) -> None:  # noqa: B027 - most workloads need nothing
         """Store the data that a workload reads, before the measurement starts."""
 
-    async def fill(self, transactions: int) -> str:
-        """Store `transactions` records for the memory measurement, and return the figure's note."""
-        raise NotImplementedError
-
     async def fail_over(self) -> None:
         """Kill the leader, and write until a survivor acknowledges it."""
         raise NotImplementedError
@@ -118,9 +97,9 @@ class Store(ABC):
 
     @classmethod
     @asynccontextmanager
-    async def running(cls, directory: Path, *, is_tuned: bool = False) -> AsyncIterator[Self]:
+    async def running(cls, directory: Path) -> AsyncIterator[Self]:
         """Run a new cluster of this store during the block."""
-        store = cls(directory, is_tuned=is_tuned)
+        store = cls(directory)
         try:
             await store.start()
             yield store
@@ -134,7 +113,6 @@ class Store(ABC):
             version=cls.version() or "unknown",
             acknowledgement=cls.acknowledgement,
             is_durable=True,
-            own_protocol=cls.own_protocol,
         )
 
     def processes(self, *names: str) -> list[int]:
@@ -148,11 +126,6 @@ class Store(ABC):
 
 async def measure(store: Store, workload: Workload, plan: Plan) -> tuple[Trial, str]:
     """Measure one workload on a running store. Return the values and their note."""
-    if workload is Workload.IDLE:
-        return {Measure.CORE_PERCENT: await idle_percent(store.processes(), plan.seconds)}, ""
-    if workload is Workload.MEMORY:
-        note = await store.fill(plan.transactions)
-        return {Measure.MIB: own_memory_mib(store.processes(store.leader))}, note
     if workload in store.failovers:
         return await _measure_failovers(store, workload, plan.failovers)
     is_batched = workload in {Workload.BATCHED, Workload.TRANSFER_BATCHED}
@@ -173,13 +146,12 @@ async def measure(store: Store, workload: Workload, plan: Plan) -> tuple[Trial, 
 async def _measure_failovers(store: Store, workload: Workload, times: int) -> tuple[Trial, str]:
     """Time `kill -9` of the leader until the next acknowledged write, on new clusters."""
     await store.end()  # free the machine for the new clusters
-    is_tuned = workload is Workload.FAILOVER_TUNED
     loop = asyncio.get_running_loop()
     times_ms = []
     for number in range(times):
         directory = store.directory / f"{workload.name}-{number}"
         directory.mkdir()
-        async with type(store).running(directory, is_tuned=is_tuned) as fresh:
+        async with type(store).running(directory) as fresh:
             began = loop.time()
             with suppress(TimeoutError):
                 async with asyncio.timeout(_FAILOVER_DEADLINE_S):
@@ -187,7 +159,7 @@ async def _measure_failovers(store: Store, workload: Workload, times: int) -> tu
                 times_ms.append(1_000 * (loop.time() - began))
     if not times_ms:
         raise BenchError(f"no surviving node accepted a write within {_FAILOVER_DEADLINE_S:g} s")
-    notes = [TUNED_NOTE if is_tuned else store.notes.get(workload, "")]
+    notes = [store.notes.get(workload, "")]
     if len(times_ms) < times:
         lost = times - len(times_ms)
         notes.append(f"{lost} of {times} clusters took no write in {_FAILOVER_DEADLINE_S:g} s")

@@ -6,7 +6,6 @@ Results go to stdout, progress to stderr.
 from __future__ import annotations
 
 import asyncio
-import tempfile
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -16,25 +15,19 @@ import typer
 from bitnexus.cluster.bench.figures import (
     COPY_WORKLOADS,
     BenchError,
-    Growth,
     Workload,
-    read_any,
     read_result,
     write_result,
 )
-from bitnexus.cluster.bench.many_accounts import measure_many_accounts
 from bitnexus.cluster.bench.plan import Plan, make_plan
 from bitnexus.cluster.bench.ratios import compare
 from bitnexus.cluster.bench.report import (
     comparison_rows,
     print_comparison,
-    print_growth,
     print_result,
     write_pictures,
 )
 from bitnexus.cluster.bench.run import measure
-from bitnexus.cluster.bench.scale import measure_growth
-from bitnexus.cluster.bench.stage import BATCH
 from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.node_options import JsonOption
 from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up, exit_on
@@ -91,9 +84,9 @@ def bench(
     pictures: PicturesOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Benchmark the ledger, and measure this machine's limits in the same run.
+    """Benchmark the ledger on this machine.
 
-    Starts its own clusters in a temporary directory. Set TMPDIR to choose the disk. Takes about 15
+    Starts its own clusters in a temporary directory. Set TMPDIR to choose the disk. Takes about ten
     minutes and reports any workload that it skips. Absolute results vary between runs and machines.
     Save them with --output and compare them with `bitnexus bench compare`.
     """
@@ -116,9 +109,9 @@ def show(
     pictures: PicturesOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show saved results of `bitnexus bench` or `bitnexus bench growth`."""
+    """Show saved results of `bitnexus bench`."""
     with exit_on(BenchError, code=ExitCode.INPUT):
-        result = read_any(file)
+        result = read_result(file)
     _finish(result, output=None, pictures=pictures, as_json=as_json)
 
 
@@ -142,94 +135,15 @@ def compare_command(
         print_comparison(*results)
 
 
-@bench_app.command()
-@cleaning_up()
-def growth(
-    *,
-    transactions: Annotated[
-        int,
-        typer.Option(
-            min=1_000,
-            max=1_000_000_000,
-            metavar="N",
-            help="Number of transactions, a multiple of 1000.",
-        ),
-    ] = 10_000_000,
-    time_ordered: Annotated[
-        bool, typer.Option("--time-ordered", help="Use UUIDv7 ids instead of random ids.")
-    ] = False,
-    output: OutputOption = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Measure how the speed and resource use of a three-node cluster change as its chain grows.
-
-    Ten million transactions take about ten minutes and 6 GB in TMPDIR.
-    """
-    if transactions % BATCH:
-        raise CommandError(
-            f"--transactions: {transactions} is not a multiple of {BATCH}", ExitCode.USAGE
-        )
-    with (
-        exit_on(BenchError, OSError, code=ExitCode.FAILED),
-        tempfile.TemporaryDirectory(prefix="bitnexus-growth-") as directory,
-    ):
-        run = measure_growth(
-            Path(directory), transactions, time_ordered=time_ordered, report=_report
-        )
-        found = asyncio.run(run)
-    _finish(found, output=output, pictures=None, as_json=as_json)
-
-
-@bench_app.command()
-@cleaning_up()
-def accounts(
-    *,
-    count: Annotated[
-        int,
-        typer.Option("--accounts", min=2, max=9_999_999, metavar="N", help="Number of accounts."),
-    ] = 1_000_000,
-    transfers: Annotated[
-        int, typer.Option(min=0, max=1_000_000_000, metavar="N", help="Number of transfers.")
-    ] = 10_000_000,
-    baseline: Annotated[
-        str | None,
-        typer.Option(metavar="PYTHON", help="Also measure the release that this Python has."),
-    ] = None,
-    seconds: SecondsOption = None,
-    rounds: RoundsOption = None,
-    only: OnlyOption = None,
-    output: OutputOption = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Compare a ledger of many accounts and transfers with a ledger of 10,000 accounts.
-
-    The default sizes need about 15 GB in TMPDIR.
-    """
-    run = measure_many_accounts(
-        make_plan(seconds=seconds, rounds=rounds, only=only, quick=False),
-        accounts=count,
-        transfers=transfers,
-        baseline=baseline,
-        report=_report,
-    )
-    with exit_on(BenchError, OSError, code=ExitCode.FAILED):
-        found = asyncio.run(run)
-    _finish(found, output=output, pictures=None, as_json=as_json)
-
-
 def _measure(plan: Plan) -> Result:
     raise_file_limit()  # nodes inherit the limit, which caps their client connections
     return asyncio.run(measure(plan, report=_report))
 
 
-def _finish(
-    result: Result | Growth, *, output: Path | None, pictures: Path | None, as_json: bool
-) -> None:
+def _finish(result: Result, *, output: Path | None, pictures: Path | None, as_json: bool) -> None:
     """Print the results, then write the JSON file and the charts if requested."""
     if as_json:
         write_json(result)
-    elif isinstance(result, Growth):
-        print_growth(result)
     else:
         print_result(result)
     with exit_on(BenchError, code=ExitCode.FAILED):

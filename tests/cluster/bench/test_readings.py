@@ -2,39 +2,34 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import sys
 import time
+from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING
+from random import Random
 
 import pytest
 
-from bitnexus.cluster.bench import echo, run
+from bitnexus.cluster.bench import run
 from bitnexus.cluster.bench.connection import Response, make_post, split_response
-from bitnexus.cluster.bench.figures import BenchError, Measure, Skipped, Workload
-from bitnexus.cluster.bench.limits import measure_limits
+from bitnexus.cluster.bench.figures import BenchError, Measure, Workload
 from bitnexus.cluster.bench.machine import describe_machine, describe_versions, find_file_system
-from bitnexus.cluster.bench.many_accounts import OWN_WORKLOADS
 from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder
 from bitnexus.cluster.bench.processes import (
     cpu_s,
     idle_percent,
     main_thread_cpu_s,
+    output_of,
     own_memory_mib,
     parse_anonymous_kib,
     parse_cpu_ticks,
-    run_program,
     with_children,
 )
-from bitnexus.cluster.bench.stage import parse_metrics, single_body
-from bitnexus.cluster.bench.timings import Timings, percentile
+from bitnexus.cluster.bench.stage import parse_metrics
+from bitnexus.cluster.bench.timings import Timings, percentile, poisson
 from bitnexus.cluster.bench.wrk import find_wrk, parse_output
 from tools.bench.copy_reads import COPY_LOADS
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.bench.wrk import Wrk
 
 WRK = """\
 Running 1s test @ http://127.0.0.1:36051/
@@ -87,54 +82,19 @@ def test_wrk_is_not_found_without_the_program(
 async def test_workloads_that_need_wrk_are_skipped_with_a_hint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The echo workload with a single client needs no wrk, and is still measured."""
+    """The run continues with the next workload, which needs no wrk."""
     monkeypatch.setenv("PATH", str(tmp_path))
-    plan = Plan(seconds=0.01, rounds=1, workloads=frozenset({Workload.HTTP_ECHO}))
+    plan = Plan(seconds=0.01, rounds=1, workloads=frozenset({Workload.SINGLE_64, Workload.BATCHED}))
     result = await run.measure(plan, report=lambda _line: None)
 
-    assert [(Workload.HTTP_ECHO, Measure.P50_MS), (Workload.HTTP_ECHO, Measure.P99_MS)] == [
-        (one.workload, one.measure) for one in result.figures
-    ]
+    assert {Workload.BATCHED} == {one.workload for one in result.figures}
     (skipped,) = result.skipped
-    assert "HTTP echo on the same server stack, 64 clients" == skipped.what
+    assert "64 clients, single submits" == skipped.what
     assert "apt-get install wrk" in skipped.why
 
 
-@pytest.mark.asyncio
-async def test_the_limits_of_the_machine_are_measured() -> None:
-    """Each limit is measured in a separate process, so a failure does not affect the others."""
-    limits = (Workload.FDATASYNC, Workload.LMDB_3, Workload.ZEROMQ, Workload.SHA256)
-    plan = Plan(seconds=0.01, rounds=1, workloads=frozenset(limits))
-    result = await run.measure(plan, report=lambda _line: None)
-
-    assert set(limits) == {one.workload for one in result.figures}
-    assert all(one.value > 0 for one in result.figures)
-    assert () == result.skipped
-    assert () == result.subjects
-
-
-@pytest.mark.asyncio
-async def test_failed_workload_is_reported_and_the_run_continues(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-
-    async def fail_once(directory: Path, plan: Plan, recorder: Recorder, wrk: Wrk | None) -> None:
-        if plan.wants(Workload.FDATASYNC):
-            raise OSError("the disk is gone")
-        await measure_limits(directory, plan, recorder, wrk)
-
-    monkeypatch.setattr(run, "measure_limits", fail_once)
-    workloads = frozenset({Workload.FDATASYNC, Workload.SHA256})
-    plan = Plan(seconds=0.01, rounds=1, workloads=workloads)
-    result = await run.measure(plan, report=lambda _line: None)
-
-    assert [Workload.SHA256] == [one.workload for one in result.figures]
-    assert (Skipped("fdatasync", "OSError: the disk is gone"),) == result.skipped
-
-
 def test_every_workload_is_measured_in_exactly_one_place() -> None:
-    places = [*run._ON_THREE_NODES, *run._ON_CLUSTERS_OF_THEIR_OWN, set(run._LIMITS), OWN_WORKLOADS]
-    places.append(set(COPY_LOADS))
+    places = [*run._ON_THREE_NODES, {Workload.PAYMENTS_SPREAD, Workload.FAILOVER}, set(COPY_LOADS)]
 
     assert frozenset(Workload) == frozenset().union(*places)
     assert len(Workload) == sum(len(place) for place in places)
@@ -142,10 +102,8 @@ def test_every_workload_is_measured_in_exactly_one_place() -> None:
 
 @pytest.mark.asyncio
 async def test_failed_program_is_reported_with_its_output() -> None:
-    with pytest.raises(BenchError, match="FileNotFoundError"):
-        await run_program(
-            "bitnexus.cluster.bench.probe", ["lmdb", "0.01", "/nowhere/at/all"], Timings
-        )
+    with pytest.raises(BenchError, match="ZeroDivisionError"):
+        await output_of(sys.executable, "-c", "1 / 0")
 
 
 def test_cpu_time_is_parsed_for_any_process_name() -> None:
@@ -179,39 +137,6 @@ def test_this_process_is_measured() -> None:
     assert cpu_s([os.getpid(), gone]) > 0
     assert own_memory_mib([os.getpid(), gone]) > 1
     assert [gone] == with_children([gone])
-
-
-class Written(asyncio.Transport):
-    """A transport that records the bytes written to it."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.data = b""
-
-    def write(self, data: bytes | bytearray | memoryview) -> None:
-        self.data += data
-
-    def is_closing(self) -> bool:
-        return False
-
-    def close(self) -> None:
-        """Do nothing."""
-
-
-def test_echo_responds_to_each_complete_request() -> None:
-    request = make_post("http://127.0.0.1:1/", single_body())
-    connection, written = echo.Echo(), Written()
-    connection.connection_made(written)
-    connection.data_received(request)
-    at_once = written.data
-    found = split_response(at_once)
-    assert found is not None
-    assert (201, len(at_once)) == (found[0].status, found[1])
-    written.data = b""
-    connection.data_received(request[:20])
-    assert b"" == written.data
-    connection.data_received(request[20:] + request)
-    assert at_once * 2 == written.data
 
 
 def test_response_is_complete_with_its_last_byte() -> None:
@@ -269,6 +194,17 @@ def test_percentiles_are_values_that_were_measured() -> None:
     assert 7.0 == percentile([7.0], 0.01)
     timings = Timings.of([0.002, 0.001, 0.004], elapsed_s=0.5)
     assert Timings(count=3, per_s=6.0, p50_ms=2.0, p99_ms=4.0) == timings
+
+
+def test_arrivals_come_at_the_rate_asked_for() -> None:
+    """Arrival times are sorted, within the duration, near the rate, and unevenly spaced."""
+    moments = list(poisson(1_000, 10.0, Random(1)))
+
+    assert sorted(moments) == moments
+    assert moments[-1] < 10.0
+    assert 9_700 < len(moments) < 10_300
+    gaps = [later - earlier for earlier, later in pairwise(moments)]
+    assert max(gaps) > 5 * sum(gaps) / len(gaps)
 
 
 def test_cpu_time_is_reported_per_thousand_transactions() -> None:

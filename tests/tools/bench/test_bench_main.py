@@ -72,10 +72,8 @@ def test_the_result_is_shown_kept_and_drawn(monkeypatch, capsys, tmp_path):
     assert [[LEDGER, *(peer.name for peer in command.PEERS)]] == measuring.names
 
 
-def test_transfers_are_compared_with_sql_plain_records_and_a_baseline(monkeypatch):
-    _, measuring = run(monkeypatch, RESULT, "--transfers", "--baseline", sys.executable)
-    assert [[LEDGER, "SQL double entry"]] == measuring.names
-    assert {Workload.TRANSFER_HOT, Workload.SINGLE_64} < measuring.plans[0].workloads
+def test_a_baseline_is_passed_to_the_run(monkeypatch):
+    _, measuring = run(monkeypatch, RESULT, "--baseline", sys.executable)
     assert sys.executable == str(measuring.baseline)
 
 
@@ -86,9 +84,9 @@ def test_a_missing_baseline_is_refused_before_any_measurement(monkeypatch, capsy
 
 
 def test_workloads_are_chosen_by_their_names(monkeypatch):
-    chosen = ("--workload", "idle servers", "--workload", "batched submits")
+    chosen = ("--workload", "sequential submits", "--workload", "batched submits")
     (plan,) = run(monkeypatch, RESULT, *chosen)[1].plans
-    assert {Workload.IDLE, Workload.BATCHED} == plan.workloads
+    assert {Workload.SEQUENTIAL, Workload.BATCHED} == plan.workloads
 
 
 def test_open_file_limit_is_raised(monkeypatch):

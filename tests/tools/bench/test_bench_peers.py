@@ -20,7 +20,7 @@ from tools.bench import etcd, payments
 from tools.bench.double_entry import DoubleEntry
 from tools.bench.store import CONTENT, HOST, measure
 
-PLAN = replace(QUICK, failovers=1, transactions=1_000)
+PLAN = replace(QUICK, failovers=1)
 
 
 async def measured(peer, directory, *workloads):
@@ -39,7 +39,6 @@ async def measured(peer, directory, *workloads):
 
 
 MEASURED = {
-    (Workload.MEMORY, Measure.MIB),
     (Workload.SEQUENTIAL, Measure.P50_MS),
     (Workload.SEQUENTIAL, Measure.P99_MS),
     (Workload.SEQUENTIAL, Measure.CPU_MS_PER_1000),
@@ -83,12 +82,12 @@ async def test_the_payment_mix_keeps_the_sql_books_balanced(tmp_path):
 @pytest.mark.asyncio
 @pytest.mark.thorough
 async def test_etcd_is_measured(tmp_path):
-    """The workloads are sequential writes, memory, and a failover."""
+    """The workloads are sequential writes and a failover."""
     peer = etcd.Etcd
     if peer.version() is None:
         pytest.skip(peer.install)
     failovers = peer.failovers[:1]
-    found = await measured(peer, tmp_path, Workload.MEMORY, Workload.SEQUENTIAL, *failovers)
+    found = await measured(peer, tmp_path, Workload.SEQUENTIAL, *failovers)
     times = (Measure.P50_MS, Measure.WORST_MS)
     assert MEASURED | {(one, time) for one in failovers for time in times} == found
 

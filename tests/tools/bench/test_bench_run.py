@@ -31,8 +31,7 @@ from tools.bench.store import Store, measure
 PLAN = replace(
     QUICK,
     rounds=3,
-    transactions=77,
-    workloads=frozenset({Workload.MEMORY, Workload.SINGLE_64, Workload.BATCHED}),
+    workloads=frozenset({Workload.SINGLE_64, Workload.BATCHED}),
 )
 
 
@@ -68,10 +67,6 @@ def stub(name, *, is_installed=True, fault=""):
                 raise TimeoutError
             return Timings(1, float(self.log.count("start")), 1.0, 1.0)
 
-        async def fill(self, transactions):
-            self.log.append(transactions)
-            return "full"
-
         async def end(self):
             self.log.append("end")
 
@@ -85,7 +80,6 @@ def rate(workload, value, note=""):
 
 @pytest.mark.asyncio
 async def test_rounds_take_turns_and_their_median_counts():
-    """Memory is measured only in the last round."""
     peer = stub("etcd")
     result = await run_all(PLAN, [peer], with_ledger=False, report=lambda _: None)
 
@@ -93,15 +87,14 @@ async def test_rounds_take_turns_and_their_median_counts():
     assert [
         rate(Workload.SINGLE_64, 2.0),
         rate(Workload.BATCHED, 2_000.0, "COPY"),
-        Figure("etcd", Workload.MEMORY, Measure.MIB, 0.0, "full"),
     ] == figures
     assert (Subject("etcd", "1", "on disk", is_durable=True),) == result.subjects
     loads = [(64, 1), (8, 1), "end"]
-    assert [*("start", *loads) * 2, "start", 77, *loads] == peer.log
+    assert ["start", *loads] * 3 == peer.log
 
 
 @pytest.mark.asyncio
-async def test_the_ledger_takes_its_turn_over_both_its_ports(monkeypatch):
+async def test_the_ledger_takes_its_turn_in_every_round(monkeypatch):
     """Workloads shared with peers run in every round, and the others once beforehand."""
     measured = []
 
@@ -120,7 +113,7 @@ async def test_the_ledger_takes_its_turn_over_both_its_ports(monkeypatch):
     )
 
     once, *rounds = measured
-    compared = {Workload.SINGLE_64, Workload.PORT_64, Workload.BATCHED, Workload.PORT_READY}
+    compared = {Workload.SINGLE_64, Workload.BATCHED, Workload.READ_64}
     assert [True] * 3 == [compared <= workloads for workloads in rounds]
     assert frozenset(Workload) - rounds[0] == once
     assert 3 == copy_reads.await_count
@@ -180,8 +173,7 @@ async def test_peer_that_fails_to_start_is_reported_once():
 async def test_a_step_that_fails_leaves_the_others():
     """The failure is reported once, however many rounds fail."""
     peer = stub("etcd", fault="load")
-    plan = replace(PLAN, workloads=PLAN.workloads - {Workload.MEMORY})
-    result = await run_all(plan, [peer], with_ledger=False, report=lambda _: None)
+    result = await run_all(PLAN, [peer], with_ledger=False, report=lambda _: None)
 
     assert (Skipped(f"etcd, {Workload.SINGLE_64}", "TimeoutError"),) == result.skipped
     assert {Workload.BATCHED} == {figure.workload for figure in result.figures}

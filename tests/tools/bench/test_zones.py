@@ -9,6 +9,7 @@ import asyncio
 import os
 import subprocess
 import sys
+from dataclasses import replace
 from itertools import repeat
 from pathlib import Path
 
@@ -25,7 +26,7 @@ DELAY_MS = 40
 
 
 async def ledger_latencies_s(directory):
-    options = stage.options_for(directory, nodes=3, election_timeout_ms=(1000, 2000))
+    options = replace(stage.options_for(directory, nodes=3), election_timeout_ms=(1000, 2000))
     async with stage.running(options) as cluster:
         url = await cluster.leader_url()
         request = make_post(url + stage.SUBMIT_PATH, stage.single_body())
