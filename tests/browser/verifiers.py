@@ -42,9 +42,9 @@ def in_chromium(page, method, cases):
     return json.loads(page.evaluate(CHECK_ALL, [f"/{module_of(method)}", method, cases]))
 
 
-def in_node(folder, method, cases, web=WEB):
+def in_node(folder, method, cases):
     node = require_program("node")
-    shutil.copytree(web, folder / "web", dirs_exist_ok=True)
+    shutil.copytree(WEB, folder / "web", dirs_exist_ok=True)
     (folder / "web" / "package.json").write_text('{"type": "module"}')
     (folder / "cases.json").write_text(json.dumps([f"./web/{module_of(method)}", method, cases]))
     program = "import { readFileSync } from 'node:fs';"

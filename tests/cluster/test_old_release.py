@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.support.releases import COMMITS, unpack_old_release
+from tests.support.releases import unpack_old_release
+from tools.release_commits import COMMITS, PREVIOUS
 
 SKIPPED, FAILED = pytest.skip.Exception, pytest.fail.Exception
 
@@ -10,7 +11,7 @@ SKIPPED, FAILED = pytest.skip.Exception, pytest.fail.Exception
 @pytest.mark.parametrize(("required", "outcome"), [("", SKIPPED), ("1", FAILED)])
 def test_a_missing_release_names_the_remedy(tmp_path, monkeypatch, required, outcome):
     monkeypatch.setenv("BITNEXUS_TEST_REQUIRE_PROGRAMS", required)
-    monkeypatch.setitem(COMMITS, "0.2.0", "1" * 40)
+    monkeypatch.setitem(COMMITS, PREVIOUS, "1" * 40)
     with pytest.raises((SKIPPED, FAILED), match="git fetch --unshallow") as raised:
-        unpack_old_release(tmp_path, "0.2.0")
+        unpack_old_release(tmp_path)
     assert outcome is raised.type

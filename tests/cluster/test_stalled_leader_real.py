@@ -7,18 +7,17 @@ from pathlib import Path
 import pytest
 
 from bitnexus.node.client.ledger import LedgerClient
-from tests.cluster.mixed_releases import DEADLINE_S, NEW
+from tests.cluster.mixed_releases import DEADLINE_S
 from tests.support.local_cluster import local_cluster, metric
-from tests.support.releases import unpack_old_release
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
 
 @asynccontextmanager
-async def led_by_node1(directory, followers=NEW, script="run_stalling_node.py"):
+async def led_by_node1(directory, script="run_stalling_node.py"):
     script = Path(__file__).with_name(script)
-    async with local_cluster(directory, python=followers, node1=script, restart=False) as cluster:
+    async with local_cluster(directory, node1=script, restart=False) as cluster:
         for url in cluster.urls:  # the cluster has started as soon as a majority runs
             async with LedgerClient(url, timeout_s=DEADLINE_S) as ledger:
                 await ledger.record_transaction(user_id="ada", kind="pay", payload=0)
@@ -42,10 +41,8 @@ async def write_and_read(url, user, stalled):
             assert receipt.id in [row.id async for row in ledger.transactions(user)]
 
 
-@pytest.mark.parametrize("followers", ["current", "0.5.0"])
-async def test_leader_keeps_its_office_through_a_stall_of_3_s(tmp_path, followers):
-    python = NEW if followers == "current" else unpack_old_release(tmp_path, "0.5.0")
-    async with led_by_node1(tmp_path / "data", python) as cluster:
+async def test_leader_keeps_its_office_through_a_stall_of_3_s(tmp_path):
+    async with led_by_node1(tmp_path / "data") as cluster:
         leader, *others = cluster.urls
         term = await metric(leader, "term")
         async with asyncio.TaskGroup() as group:

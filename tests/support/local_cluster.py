@@ -7,17 +7,17 @@ import httpx
 from bitnexus import LedgerClient
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster, node_command
-from tests.support.node_process import NODE, PYTHON
+from tests.support.node_process import PYTHON
 from tests.support.waiting import TIMEOUT_S
 
 
-def local_cluster(data_dir, *, nodes=3, python=None, node1=None, report=print, **options):
+def local_cluster(data_dir, *, nodes=3, node1=None, report=print, **options):
     """Return a cluster on free ports. `node1` is a script that replaces the first node."""
 
     def command(directory):
         if node1 and directory.name == "node1":
             return *PYTHON, str(node1), "--data-dir", str(directory)
-        return (*python, *NODE, "--data-dir", str(directory)) if python else node_command(directory)
+        return node_command(directory)
 
     options = {"shape": Shape(nodes=nodes, http_port=0), "command": command} | options
     return LocalCluster(ClusterOptions(data_dir=data_dir, **options), report=report)

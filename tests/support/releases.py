@@ -5,11 +5,11 @@ import sys
 
 from tests.house_rules import ROOT
 from tests.programs import require_commit
-from tools.release_commits import COMMITS
+from tools.release_commits import COMMITS, PREVIOUS
 
 
-def unpack_old_release(directory, version):
-    """Unpack a release such as "0.2.0", and return the command that runs Python with it."""
+def unpack_old_release(directory, version=PREVIOUS):
+    """Unpack a release, and return the command that runs Python with it."""
     require_commit(COMMITS[version])
     archive = subprocess.check_output(["git", "-C", ROOT, "archive", COMMITS[version]])
     subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)

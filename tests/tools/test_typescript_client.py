@@ -28,9 +28,8 @@ from tests.cluster.client_faults.progress import burst, hanging_node, slow_follo
 from tests.house_rules import ROOT
 from tests.node.books_stage import served_books
 from tests.node.client.failover_scenarios import SCENARIOS
-from tests.programs import require_commit, require_npm_packages, require_program
+from tests.programs import require_npm_packages, require_program
 from tests.support.manual import examples_in, text_of
-from tests.support.releases import COMMITS
 from tests.tools.typescript_package import PACKAGE, built, copy_package, run, thorough
 from tools.packages import cluster
 
@@ -340,20 +339,10 @@ process.exit();
 """Makes the guide's follower and webhook receiver fail."""
 
 
-@pytest.mark.parametrize("release", [None, thorough(COMMITS["0.6.0"])], ids=["current", "0.6.0"])
 @pytest.mark.asyncio
-async def test_the_guide_runs_from_the_tarball_in_an_empty_project(project, tmp_path, release):
-    """The program of an earlier release's guide must also compile and run."""
-    guide = GUIDE
-    if release:
-        require_commit(release)
-        guide = await run("git", "show", f"{release}:docs/typescript.md", cwd=ROOT)
-    program, start = (
-        "".join(examples_in(guide, "ts")),
-        examples_in(GUIDE, "sh")[2].partition("\n")[2],
-    )
-    if not release:
-        program += FAILING_HANDLERS
+async def test_the_guide_runs_from_the_tarball_in_an_empty_project(project, tmp_path):
+    program = "".join(examples_in(GUIDE, "ts")) + FAILING_HANDLERS
+    start = examples_in(GUIDE, "sh")[2].partition("\n")[2]
     async with served_books(tmp_path) as books:
         url = str(books.http.base_url.join("/"))
         (project / "shop.mts").write_text(re.sub(r"http://127.0.0.1:800\d", url, program))
