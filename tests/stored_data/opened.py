@@ -17,8 +17,7 @@ HOST_ALARMS = ("DISKFILLS", "SLOWCPU", "SLOWDISK")
 """These alarms describe the machine that runs the tests, and not the stored data."""
 MAY_CHANGE = (
     r" read_index$",
-    r" members \d+ (match_index|applied_index|disk_free_bytes|version|max_chain_format)$",
-    r" members \d+ alarms$",  # the tests check the alarms separately
+    r"/members as .* members \d+ (?!(name|public_key|role|peer|http)$)",  # a member's health
     r" response (errors \d+ )?(title|detail)$",  # a problem's texts for people
     r"^(POST|PATCH) \S+/accounts\S* response ",  # a retry returns the account's current state
 )
