@@ -37,7 +37,6 @@ from bitnexus.cluster.kubernetes.messages import (
 )
 from bitnexus.cluster.kubernetes.pod import Pod
 from bitnexus.cluster.output import write_json
-from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 
 
 def main() -> None:
@@ -61,7 +60,7 @@ def _execute(pod: Pod, request: Request) -> Response:
         case Describe():
             return describe(pod)
         case MakeGenesis():
-            return Response(genesis=make_genesis(pod, request), max_chain_format=MAX_CHAIN_FORMAT)
+            return Response(genesis=make_genesis(pod, request))
         case Join():
             changed = join(pod, request)
             return Response(

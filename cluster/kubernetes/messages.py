@@ -13,8 +13,6 @@ from bitnexus.node.protocol.shapes import NewMember
 
 CLAIM_FILE: Final = "claim"
 """The file of a volume with the UID of its claim, and that of the last pod that passed the gate."""
-FORMAT_FILE: Final = "initial-format"
-"""The key of the genesis ConfigMap with the newest chain format at the ledger's creation."""
 HOLD_ANNOTATION: Final = "bitnexus/hold"
 """The annotation of a claim whose node must not start. Each `hold` command sets a new value."""
 
@@ -79,5 +77,4 @@ class Response(Struct, frozen=True, kw_only=True, omit_defaults=True):
     claim_hold: str | None = None
     """The hold that the claim had when the request began."""
     genesis: str | None = None
-    max_chain_format: int | None = None
     member: NewMember | None = None

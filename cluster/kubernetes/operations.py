@@ -14,7 +14,6 @@ from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.kubernetes.kubectl import GATE, NODE, KubectlError
 from bitnexus.cluster.kubernetes.messages import (
     CLAIM_FILE,
-    FORMAT_FILE,
     Describe,
     MakeGenesis,
     Trust,
@@ -90,11 +89,8 @@ def _record_genesis(kubectl: Kubectl, backup: str | None, *, timeout_s: float) -
     if not (found := kubectl.get("configmap", name)):
         pods = _wait_for(kubectl, lambda pod: pod.container is not None, timeout_s=timeout_s)
         try:
-            genesis, chain_format = _find_genesis(kubectl, pods, backup)
-            files = [f"--from-literal={GENESIS_FILE}={genesis}"]
-            if chain_format is not None:
-                files.append(f"--from-literal={FORMAT_FILE}={chain_format}")
-            kubectl.run("create", "configmap", name, *files)
+            genesis = _find_genesis(kubectl, pods, backup)
+            kubectl.run("create", "configmap", name, f"--from-literal={GENESIS_FILE}={genesis}")
         except KubectlError:
             if not (found := kubectl.get("configmap", name)):  # a concurrent call may have won
                 raise
@@ -198,23 +194,21 @@ def _wait_for(
         waiter.pause(kubectl.explain(late))
 
 
-def _find_genesis(
-    kubectl: Kubectl, pods: Sequence[PodState], backup: str | None
-) -> tuple[str, int | None]:
-    """Return a volume's genesis, or make one. For a new ledger, also return its chain format."""
+def _find_genesis(kubectl: Kubectl, pods: Sequence[PodState], backup: str | None) -> str:
+    """Return a volume's genesis, or make one."""
     members = []
     for pod in pods:
         if pod.container == NODE:
             file = f"{_VOLUME}/node/{GENESIS_FILE}"
-            return kubectl.execute(pod.name, NODE, "cat", file).stdout, None
+            return kubectl.execute(pod.name, NODE, "cat", file).stdout
         volume = kubectl.request(pod.name, Describe())
         if volume.genesis is not None:
-            return volume.genesis, None
+            return volume.genesis
         assert volume.member is not None
         members.append(volume.member)
     made = kubectl.request(pods[0].name, MakeGenesis(members, backup))
     assert made.genesis is not None
-    return made.genesis, made.max_chain_format if backup is None else None
+    return made.genesis
 
 
 def _next_eviction(kubectl: Kubectl, token: str) -> PodState | str | None:

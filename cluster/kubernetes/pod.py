@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from bitnexus.cluster.errors import CommandError, ExitCode
-from bitnexus.cluster.kubernetes.messages import CLAIM_FILE, FORMAT_FILE, Claim
+from bitnexus.cluster.kubernetes.messages import CLAIM_FILE, Claim
 from bitnexus.cluster.new.node import Introduction, NewNode, init_node
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config, read_toml
 from bitnexus.node.system.files.directory_sync import sync_directory
@@ -45,8 +45,6 @@ class Release(msgspec.Struct, frozen=True, kw_only=True):
     hold: list[str]
     claim_check: bool
     settings: dict[str, Any]
-    has_default_format: bool = False
-    """True if `initial_chain_format` in `settings` is only the chart's default."""
 
     def command(self, arguments: str) -> str:
         """Return a `bitnexus kubernetes` command line for this release, for use in a message."""
@@ -189,8 +187,6 @@ class Pod:
             "tls_certificate": str(self.config_dir / "tls.crt"),
             "tls_key": str(self.config_dir / "tls.key"),
         }
-        if self.release.has_default_format and (newest := self.config_dir / FORMAT_FILE).exists():
-            settings["initial_chain_format"] = int(newest.read_bytes())
         file, text = directory / NODE_FILE, _HEADER + dump_toml(settings)
         if (before := file.read_text(encoding="utf-8")) == text:
             return

@@ -30,7 +30,6 @@ from bitnexus.cluster.files import reading, write_new
 from bitnexus.cluster.new.authority import NODE_DAYS, Authority, certified_hosts, is_issued_by
 from bitnexus.cluster.new.node import Introduction, cluster_id
 from bitnexus.cluster.offline.restore import Source, restore_chain, restore_errors
-from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis, load_genesis
 from bitnexus.node.config import (
     CHAIN_DIRECTORY,
@@ -144,7 +143,6 @@ def make_cluster(
         access = (building / ACCESS_FILE).read_text(encoding="utf-8")
         settings = dict(backups or {})
         if has_recovery_key:
-            settings["initial_chain_format"] = MAX_CHAIN_FORMAT
             settings["initial_recovery_key"] = create_key(building / RECOVERY_KEY).public_key.hex()
         files = NodeFiles(
             authority=authority,

@@ -131,8 +131,8 @@ class AccountMethods(ListMethods):
         """Record encoded transactions and return their outcomes."""
 
     @abstractmethod
-    async def require_format(self, wanted: int, *, may_switch: bool, timeout_s: float) -> None:
-        """Wait until the chain has a format."""
+    async def require_format(self, wanted: int, *, timeout_s: float) -> None:
+        """Check that the chain has at least a format."""
 
     @abstractmethod
     async def read_barrier(self, *, timeout_s: float) -> int:
@@ -172,7 +172,7 @@ class AccountMethods(ListMethods):
         raws = await self._sign(raws)
         check_batch_size("transfers", len(raws), sum(map(len, raws)))
         await check_budget(self, "transfers", raws, timeout_s)
-        await require_format_of(self, raws, may_switch=True, timeout_s=timeout_s)
+        await require_format_of(self, raws, timeout_s=timeout_s)
         results: list[Transfer] = []
         for outcome in await self.submit(raws, timeout_s=timeout_s, is_ordered=True):
             await _yield_after(len(results))
@@ -341,8 +341,9 @@ class AccountMethods(ListMethods):
         await check_budget(self, "operations", raws, timeout_s)
         results: list[AnyResult] = []
         if is_dry_run:
+            await require_format_of(self, raws, timeout_s=timeout_s)
             pause = partial(asyncio.sleep, 0)
-            run = await DryRun.begin(self, pause, may_switch=True, timeout_s=timeout_s)
+            run = await DryRun.begin(self, pause, timeout_s=timeout_s)
             for part in [raws] if is_atomic else [[raw] for raw in raws]:
                 for decision in await run.decide(part):
                     if isinstance(decision, Refusal):
@@ -351,7 +352,7 @@ class AccountMethods(ListMethods):
             return results
         raws = await self._sign(raws)
         check_size(raws, is_atomic=is_atomic)
-        await require_format_of(self, raws, may_switch=True, timeout_s=timeout_s)
+        await require_format_of(self, raws, timeout_s=timeout_s)
         outcomes = await self.submit(raws, timeout_s=timeout_s, is_ordered=True)
         if is_atomic and (refusal := group_refusal(outcomes)) is not None:
             raise RefusedError(refusal)
@@ -363,7 +364,7 @@ class AccountMethods(ListMethods):
     async def _record_operation(self, raw: bytes, timeout_s: float) -> Recorded:
         """Record one operation and return it if it was accepted."""
         (raw,) = await self._sign([raw])
-        await require_format_of(self, [raw], may_switch=True, timeout_s=timeout_s)
+        await require_format_of(self, [raw], timeout_s=timeout_s)
         (outcome,) = await self.submit([raw], timeout_s=timeout_s)
         recorded = _recorded(outcome)
         if recorded.decision.reason is not None:

@@ -77,7 +77,7 @@ class Administration:
         check_promotion: Callable[[Member], Awaitable[None]],
         check_address: Callable[[Member, float], Awaitable[None]],
     ) -> None:
-        """`switch_format` takes a chain format and a timeout; see `Node.require_format`."""
+        """`switch_format` takes a chain format and a timeout; see `Node.switch_format`."""
         self._switch_format = switch_format
         self._wait_approved = wait_approved
         self._confirm_clock = confirm_clock
@@ -161,7 +161,7 @@ class Administration:
             if to > MAX_CHAIN_FORMAT:
                 detail = f"format {to} is unknown. This node's newest format is {MAX_CHAIN_FORMAT}"
                 raise ChangeError(ChangeRefusal.INVALID, detail)
-            await self._require_format(to, timeout_s)
+            await self._switch(to, timeout_s)
             if (current := self._replica.format_switch.applied_format) > to:
                 detail = f"the chain has format {current}, and cannot return to format {to}"
                 raise ChangeError(ChangeRefusal.INVALID, detail)
@@ -171,12 +171,16 @@ class Administration:
     async def set_recovery_key(
         self, public_key: bytes, *, timeout_s: float, client: str = _IN_PROCESS
     ) -> CommittedChange:
-        """Register or replace the recovery key. This switches the chain's format if necessary."""
+        """Register or replace the recovery key. The chain needs format 2 or later."""
         self._refuse_follower()
         with _logged(ChangeKind.SET_RECOVERY_KEY, client, public_key=public_key.hex()) as result:
             change = RecoveryKeyChange(public_key)
-            self.membership.after(change)  # an invalid key must not cause the switch
-            await self._require_format(RECOVERY_KEY_FORMAT, timeout_s)
+            if (current := self._replica.format_switch.applied_format) < RECOVERY_KEY_FORMAT:
+                detail = (
+                    f"a recovery key needs chain format {RECOVERY_KEY_FORMAT}, but the chain has "
+                    f"format {current}. First run `bitnexus cluster upgrade`"
+                )
+                raise ChangeError(ChangeRefusal.FORMAT_NOT_ACCEPTED, detail)
             return await self._make(change, timeout_s, result)
 
     async def confirm_clock(self, *, client: str = _IN_PROCESS) -> int:
@@ -186,13 +190,16 @@ class Administration:
             return step_s
 
     async def initialize_chain(self, chain_format: int, recovery_key: bytes | None) -> None:
-        """Switch the format and register a recovery key when this node leads.
+        """Switch a chain of format 1 to `chain_format`, and register a key, when this node leads.
 
-        Returns once the chain has at least that format and, if a key is given, any recovery key.
-        A member that refuses the format does not prevent the registration of the key.
+        Returns once the chain has been switched and, if a key is given, has any recovery key.
         """
         raft, switch = self._replica.raft, self._replica.format_switch
-        while switch.applied_format < chain_format or (
+
+        def needs_switch() -> bool:
+            return switch.applied_format == 1 and chain_format > 1
+
+        while needs_switch() or (
             recovery_key is not None
             and (
                 raft.log.roster.recovery_key is None
@@ -201,17 +208,19 @@ class Administration:
         ):
             if raft.leadership is not None:
                 with suppress(ChangeError, LedgerError):  # a switch waits for all members
-                    await self._require_format(chain_format, _REGISTER_TIMEOUT_S)
-                with suppress(ChangeError, LedgerError):
-                    if recovery_key is not None and raft.log.roster.recovery_key is None:
-                        await self._require_format(RECOVERY_KEY_FORMAT, _REGISTER_TIMEOUT_S)
-                        if raft.log.roster.recovery_key is None:
-                            await self.set_recovery_key(recovery_key, timeout_s=_REGISTER_TIMEOUT_S)
+                    if needs_switch():
+                        await self._switch(chain_format, _REGISTER_TIMEOUT_S)
+                    if (
+                        recovery_key is not None
+                        and raft.log.roster.recovery_key is None
+                        and switch.applied_format >= RECOVERY_KEY_FORMAT
+                    ):
+                        await self.set_recovery_key(recovery_key, timeout_s=_REGISTER_TIMEOUT_S)
             with suppress(TimeoutError):
                 async with asyncio.timeout(_REGISTER_RETRY_S):
                     await self._loop.wait_leader_change()
 
-    async def _require_format(self, chain_format: int, timeout_s: float) -> None:
+    async def _switch(self, chain_format: int, timeout_s: float) -> None:
         try:
             await self._switch_format(chain_format, timeout_s)
         except ChainFormatError as error:

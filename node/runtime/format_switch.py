@@ -1,4 +1,8 @@
-"""Requests the switch to a newer chain format, and explains why a switch is not possible."""
+"""Requests the switch to a newer chain format, and explains why a switch is not possible.
+
+A genesis block has format 1, so a new chain reaches its initial format by a switch too. Its
+founders request that switch automatically. Every other switch needs `bitnexus cluster upgrade`.
+"""
 
 from __future__ import annotations
 
@@ -7,17 +11,36 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.protocol.outcomes import ChainFormatError
+from bitnexus.node.system.files.staged import write_atomically
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from bitnexus.consensus.membership.members import Member
+    from bitnexus.node.config import NodeConfig
     from bitnexus.node.member.replica import Replica
     from bitnexus.node.runtime.loop import MemberLoop
+    from bitnexus.storage.chain.store import ChainStore
 
+NEW_CHAIN_FILE: Final = "new-chain"
+"""Marks a chain that this node has founded, so that a restart does not cancel its first switch."""
 RETRY_S: Final = 0.1
 PATIENCE_S: Final = 2.0
 """How long a refused request is repeated, because a member may not have reported yet."""
+
+
+def initial_format(config: NodeConfig, chain: ChainStore, *, is_founder: bool) -> int:
+    """Return the format in which a new chain starts, or 1 for any other chain. Raises OSError.
+
+    Call this function before the node's first vote. A founder is a member of the genesis.
+    """
+    wanted = min(config.initial_chain_format, config.max_chain_format)
+    if not is_founder or wanted == 1:
+        return 1
+    marker = config.data_dir / NEW_CHAIN_FILE
+    if chain.hard_state.term == 0 and chain.last_index == 0:
+        write_atomically(marker, "")
+    return wanted if marker.exists() else 1
 
 
 async def switch_format(
@@ -25,31 +48,22 @@ async def switch_format(
     replica: Replica,
     wanted: int,
     *,
-    initial: int,
     reported: Callable[[], Mapping[Member, int]],
-    may_switch: bool,
     timeout_s: float,
 ) -> None:
     """Request a switch until it is applied here. Raises ChainFormatError.
 
     `reported` returns the formats in the members' status reports. They explain the failure if the
-    leader runs a version that ignores the request. If the format `initial` is newer and every
-    member accepts it, the chain switches to that format, so that a new cluster's first request is
-    not decided in an older format.
+    leader's refusal is lost.
     """
     switch, clock = replica.format_switch, asyncio.get_running_loop().time
     started_s = clock()
     while (current := switch.applied_format) < wanted:
         problem = f"this request needs chain format {wanted}, but the chain has format {current}"
-        if not may_switch:
-            advice = "An administrator must first run `bitnexus cluster upgrade`"
-            raise ChainFormatError(f"{problem}. {advice}")
         waited_s = clock() - started_s
         blockers = _blockers(replica, wanted, reported())
         if waited_s >= timeout_s or (waited_s >= PATIENCE_S and blockers):
             raise ChainFormatError(f"{problem}. {_obstacles(blockers)}")
-        if initial > wanted:
-            loop.request_format(initial)
         loop.request_format(wanted)
         with suppress(TimeoutError):
             async with asyncio.timeout(RETRY_S):
@@ -68,7 +82,7 @@ def _blockers(replica: Replica, wanted: int, reported: Mapping[Member, int]) -> 
 
 def _obstacles(blockers: Mapping[str, int]) -> str:
     if not blockers:
-        return "The leader did not confirm the switch. It may run an older version"
+        return "The leader did not confirm the switch"
     reasons = [
         f"{name} accepts only format {newest}" if newest else f"{name} is not responding"
         for name, newest in sorted(blockers.items())

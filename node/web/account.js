@@ -36,7 +36,7 @@ export function AccountView({ subject: name, filters, clusterState, access }) {
   return html`
     <div class="heading">${headline}
       <div class="take-away"><a class="button" href=${addressOf("account-statement", name)}>Statement</a>
-        <${Actions} actions=${accountActions(account, access)} version=${`${floor} ${ceiling} ${frozen}`} access=${access} cluster=${clusterState.cluster} onRecorded=${found.retry} />
+        <${Actions} actions=${accountActions(account, access)} version=${`${floor} ${ceiling} ${frozen}`} access=${access} onRecorded=${found.retry} />
         ${mayPay(access) && !account.closed && !frozen && account.threshold === 0 && html`<a class="button main" href=${addressOf("new-transfer", null, { from: name, currency })}>New transfer</a>`}</div></div>
     <${Freshness} data=${account} />
     ${frozen && html`<${Note} tone="warn"><b>${FREEZES.get(frozen)[0]}.</b> ${FREEZES.get(frozen)[1]}<//>`}

@@ -37,7 +37,6 @@ function freeze(account) {
       operation: update(account, { frozen }),
       summary: `${{ none: "Unfreeze", debits: "Freeze the debits of", all: "Freeze" }[frozen]} ${account.account}`,
       signers: [],
-      needsFormat3: true,
       effect: () => html`<p>${FREEZES.get(frozen)?.[1] ?? "The account can pay and receive money again."}</p>`,
     }),
   };
@@ -67,7 +66,6 @@ function limits(account, names, access) {
         operation: update(account, { floor, ceiling }),
         summary: `Change the limits of ${account.account}`,
         signers: lowersFloor ? [account.account] : [],
-        needsFormat3: ceiling !== undefined,
         effect: () => html`
           ${changes.map(([name, amount]) => html`<p>The ${name} changes from <${Limit} amount=${account[name]} currency=${currency} /> to <b><${Limit} amount=${padded(amount)} currency=${currency} /></b>.</p>`)}
           ${floor === null && html`<${Note} tone="warn">Without a floor, the account can pay any amount.<//>`}

@@ -4,7 +4,7 @@
 // before it is sent. Until its outcome is known, even after a reload, the tab can send only that operation again.
 //
 // An action has a `label`, the `initial` values of its form, a function `fields(form)`, and a function `plan(values)`. The plan
-// throws InputError or returns `{operation, summary, signers, needsFormat3, effect}`. `signers` are the accounts whose keys would
+// throws InputError or returns `{operation, summary, signers, effect}`. `signers` are the accounts whose keys would
 // have to sign, and `effect(result)` renders the result of the dry run.
 
 import { useLayoutEffect, useRef, useState } from "./vendor/preact.js";
@@ -20,10 +20,9 @@ import { transferAddress } from "./transfers.js";
 const TIMEOUT_MS = 20_000;
 const PAUSE_MS = 200;
 const CHECKED_SIGNERS = 20;
-const PAYMENTS_FORMAT = 3;
 
 /** `version` changes with the state that the actions depend on. `onRecorded` is called when an action has an outcome. */
-export function Actions({ actions, version, access, cluster, onRecorded }) {
+export function Actions({ actions, version, access, onRecorded }) {
   const [opened, setOpened] = useState(null);
   const sender = useSender(`bitnexus-action ${access.name}`, onRecorded);
   const { pending, result } = sender;
@@ -39,7 +38,7 @@ export function Actions({ actions, version, access, cluster, onRecorded }) {
     : actions.map((one) => html`<button key=${one.label} type="button" class=${one.isMain ? "main" : ""} onClick=${() => open(one)}>${one.label}</button>`)}
     ${opened && html`<${Dialog} title=${action.label} isBusy=${sender.isBusy} onClose=${() => setOpened(null)}>${(close) => (pending || result || !action.plan
       ? html`<${Outcome} sender=${sender} close=${close} />`
-      : html`<${ActionForm} action=${action} version=${version} access=${access} cluster=${cluster} sender=${sender} close=${close} />`)}<//>`}`;
+      : html`<${ActionForm} action=${action} version=${version} access=${access} sender=${sender} close=${close} />`)}<//>`}`;
 }
 
 /** The dialog of an action whose caller sends the operation. Cancel has the focus, so a repeated Enter confirms nothing. */
@@ -87,7 +86,7 @@ function Dialog({ title, isBusy, onClose, children }) {
     <h2 id="action-title">${title}</h2>${children(() => dialog.current.close())}</dialog>`;
 }
 
-function ActionForm({ action, version, access, cluster, sender, close }) {
+function ActionForm({ action, version, access, sender, close }) {
   const [values, setValues] = useState(action.initial);
   const change = (part) => setValues((previous) => ({ ...previous, ...part }));
   const field = (name, title, more = {}) => html`
@@ -109,8 +108,7 @@ function ActionForm({ action, version, access, cluster, sender, close }) {
     if (!result) return html`<p class="soft">Checking…</p>`;
     if (locked) return html`<${Note} tone="warn">This needs signatures of the keys of <bdi>${locked}</bdi>. The explorer cannot sign, so use the command line or a program.<//>`;
     if (result.reason) return html`<${Note} tone="bad"><${Decline} decline=${result} isPreview /><//>`;
-    return html`${plan.effect(result)}${plan.needsFormat3 && cluster?.chain_format < PAYMENTS_FORMAT && html`
-      <${Note} tone="warn">This permanently switches the ledger to chain format 3, which version 0.3 cannot open.<//>`}`;
+    return plan.effect(result);
   };
   return html`
     <form class="record" onSubmit=${submit}>${action.fields({ values, change, field, choice })}

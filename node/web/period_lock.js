@@ -30,7 +30,7 @@ export function PeriodLock({ suggested, cluster, access, onRecorded }) {
       <div class="heading"><div><h2>${!data ? "Period lock" : through ? `Locked through ${day(through)}` : "No period is locked"}</h2>
         <p class="soft">${!data ? "Loading…" : through ? "A transfer with that booking date or an earlier date is declined." : "A transfer with an earlier booking date can still change a past report."}</p></div>
         <div class="take-away">${data && mayLock(access) && html`<${Actions} actions=${[lockAction(through, mayReopen(access), suggested), ...(through && mayReopen(access) ? [liftAction(through)] : [])]}
-          version=${newest?.id} access=${access} cluster=${cluster} onRecorded=${reload} />`}</div></div>
+          version=${newest?.id} access=${access} onRecorded=${reload} />`}</div></div>
       ${newest && html`<details class="fold"><summary>History of the lock</summary><${History} key=${newest.id} /></details>`}
     </section>`;
 }
@@ -56,7 +56,7 @@ function lockAction(current, mayMoveBack, suggested = "") {
       ${through < (current ?? "") && html`<${Note} tone="warn">This moves the lock back. The later days through ${day(current)} accept transfers again.<//>`}
       ${mayMoveBack && html`<p class="soft">This replaces the current lock. If another user locks a later day just before you confirm, the lock moves back.</p>`}
       ${far && html`<${Note} tone="warn">${far} Check the year.<//>`}`;
-    return { operation: { lock_period: { through } }, summary: `Lock through ${day(through)}`, signers: [], needsFormat3: true, effect };
+    return { operation: { lock_period: { through } }, summary: `Lock through ${day(through)}`, signers: [], effect };
   };
   const fields = (form) => form.field("through", "Last booking date to lock", { type: "date", max: "9999-12-31" });
   return { label: "Lock a period", isMain: true, initial: { through: suggested < today ? suggested : "" }, fields, plan };

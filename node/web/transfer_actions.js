@@ -60,7 +60,6 @@ const refund = (payment, isExact) => ({
       operation: { reverse: terms },
       summary: `Refund ${totalText(part)}`,
       signers: sideOf(part, 1).map(({ account }) => account),
-      needsFormat3: rest.length > 0,
       effect: ({ postings }) => html`<${Changes} postings=${postings} />
         <p>${rest.length ? html`Afterwards, <${Totals} of=${rest} /> can still be refunded.` : "Afterwards, the payment is refunded in full."}</p>`,
     };
@@ -81,7 +80,6 @@ const capture = (hold, isExact) => ({
       operation: { capture: { ...terms, final: !keepsRest } },
       summary: `Capture ${totalText(part)}`,
       signers: signersOfPart(hold, rest),
-      needsFormat3: keepsRest || (rest.length > 0 && hold.postings.length > 2),
       effect: ({ postings }) => html`<${Changes} postings=${postings} />
         <p>${keepsRest ? restText(rest, true) : html`The hold ends${rest.length > 0 && html`, and <${Totals} of=${rest} /> is released`}.`}</p>`,
     };
@@ -98,7 +96,6 @@ const release = (hold, isExact) => ({
       operation: { void: terms },
       summary: `Release ${totalText(part)}`,
       signers: signersOfPart(hold, rest),
-      needsFormat3: rest.length > 0,
       effect: () => html`<${Changes} title="Available" postings=${negated(sideOf(part, -1))} />
         <p>No balance changes. ${restText(rest, isExact)}</p>`,
     };
@@ -129,7 +126,6 @@ function increase(hold) {
         operation: { increase: { original: hold.id, postings: added.length ? added : undefined, hold_s: Number(values.deadline) || undefined, memo: memoOf(values) } },
         summary: added.length ? `Increase by ${totalText(added)}` : "Extend the hold",
         signers: payers,
-        needsFormat3: true,
         effect: ({ postings }) => html`${added.length > 0 && html`<${Changes} title="Available" postings=${sideOf(postings, -1).map((one) => ({ ...one, balance: null }))} />`}
           <p>No balance changes. Afterwards, <${Totals} of=${totalsOf([...hold.remaining, ...postings])} /> is on hold
             until ${zonedMoment(values.deadline ? deadlineAfter(values.deadline) : hold.expires_at)}.</p>`,

@@ -4,15 +4,19 @@ from unittest import mock
 
 import msgspec
 import pytest
+from nacl.signing import SigningKey
 
 from bitnexus.cluster.cli.operations.status import format_advice
+from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
 from bitnexus.node.api.messages.serializers import cluster_shape
-from bitnexus.node.config import ConfigError
+from bitnexus.node.config import ConfigError, NodeConfig
+from bitnexus.node.protocol.outcomes import ChainFormatError
 from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.node import Node
 from tests.cluster.member_stage import Load
 from tests.node.cli_stage import run
+from tests.node.real_nodes import cluster_folders
 from tests.support.in_process_cluster import CHANGE_S, TIMEOUT_S, InProcessCluster, voters
 from tests.support.waiting import until
 
@@ -50,7 +54,7 @@ async def test_max_chain_format_prevents_the_switch_and_cannot_undo_it(tmp_path)
         configure(cluster, "node3", max_chain_format=2)
         await cluster.start("node3")
         await until(lambda: "only format 2" in format_advice(cluster_shape(first.status())))
-        await first.open_account("ada", currency="EUR", timeout_s=TIMEOUT_S)
+        await first.administration.upgrade(to=2, timeout_s=TIMEOUT_S)
         with pytest.raises(ChangeError, match=r"has format 2.* node3 accepts only format 2"):
             await first.administration.upgrade(timeout_s=TIMEOUT_S)
         await cluster.same_height()
@@ -78,16 +82,59 @@ async def test_an_upgrade_goes_only_to_the_given_format(tmp_path):
             assert (reason, 3) == (caught.value.reason, node.chain_format)
 
 
-@pytest.mark.parametrize(("accepted", "expected"), [(4, 4), (3, 2)])
-async def test_a_first_request_switches_to_the_initial_format(tmp_path, accepted, expected):
+async def test_a_new_chain_starts_in_the_newest_format_by_default(tmp_path):
+    (made,) = cluster_folders(tmp_path, 1)
+    async with Node(NodeConfig(data_dir=made.data_dir, name=made.name, http_port=0)) as node:
+        await until(lambda: MAX_CHAIN_FORMAT == node.chain_format)
+
+
+async def test_a_first_request_waits_for_the_switch_of_a_new_chain(tmp_path):
     """The request can precede the leader's own switch, which this test leaves out."""
-    async with InProcessCluster(tmp_path, 2) as cluster:
-        configure(cluster, "node1", initial_chain_format=4)
-        configure(cluster, "node2", max_chain_format=accepted)
+    async with InProcessCluster(tmp_path, 2, initial_chain_format=4) as cluster:
         with mock.patch.object(Administration, "initialize_chain"):
             await cluster.start()
             await cluster.nodes["node1"].open_account("ada", currency="EUR", timeout_s=TIMEOUT_S)
-        assert expected == cluster.nodes["node1"].chain_format
+        assert 4 == cluster.nodes["node1"].chain_format
+
+
+async def test_a_new_chain_switches_after_a_restart_once_every_member_runs(tmp_path):
+    async with InProcessCluster(tmp_path, initial_chain_format=4) as cluster:
+        await cluster.start("node1", "node2")
+        await cluster.nodes["node1"].record_transaction(user_id="ada", kind="note", payload=1)
+        await cluster.stop("node1", "node2")
+        await cluster.start("node1", "node2")
+        await cluster.nodes["node1"].read_barrier(timeout_s=TIMEOUT_S)
+        await cluster.start("node3")
+        await until(lambda: 4 == cluster.nodes["node1"].chain_format)
+
+
+@pytest.mark.parametrize("old_format", [1, 2])
+async def test_only_an_upgrade_switches_an_old_chain(tmp_path, old_format):
+    async with InProcessCluster(tmp_path, 1) as cluster:
+        await cluster.start()
+        await cluster.nodes["node1"].record_transaction(user_id="ada", kind="note", payload=1)
+        await cluster.nodes["node1"].administration.upgrade(to=old_format, timeout_s=TIMEOUT_S)
+        await cluster.stop("node1")
+        configure(cluster, "node1", initial_chain_format=MAX_CHAIN_FORMAT)
+        await cluster.start("node1")
+        node = cluster.nodes["node1"]
+        with pytest.raises(ChainFormatError, match="must first run `bitnexus cluster upgrade`"):
+            await node.lock_period("2020-01-31")
+        assert old_format == node.chain_format
+
+        await node.administration.upgrade(timeout_s=TIMEOUT_S)
+        assert "2020-01-31" == (await node.lock_period("2020-01-31")).through
+
+
+async def test_a_recovery_key_does_not_switch_an_old_chain(tmp_path):
+    async with InProcessCluster(tmp_path, 1) as cluster:
+        await cluster.start()
+        node = cluster.nodes["node1"]
+        await node.read_barrier(timeout_s=TIMEOUT_S)
+        key = bytes(SigningKey.generate().verify_key)
+        with pytest.raises(ChangeError, match="First run `bitnexus cluster upgrade`"):
+            await node.administration.set_recovery_key(key, timeout_s=TIMEOUT_S)
+        assert 1 == node.chain_format
 
 
 async def test_a_joiner_that_rejects_the_format_is_reported_until_it_accepts(tmp_path):

@@ -19,7 +19,7 @@ async def stage(tmp_path_factory):
     base = tmp_path_factory.mktemp("malicious")
     signer = FileSigner.create(base / "ada.key")
     async with (
-        local_cluster(base / "data", node1=malicious_node.__file__) as cluster,
+        local_cluster(base / "data", node1=malicious_node.__file__, new_chain_format=3) as cluster,
         LedgerClient(cluster.urls[0], signer=signer) as malicious,
         LedgerClient(cluster.urls[1:], signer=signer) as honest,
     ):

@@ -53,12 +53,6 @@ def text_of(folder):
     }
 
 
-@pytest.mark.parametrize(("options", "expected"), [((), 4), (("--no-recovery-key",), 1)])
-def test_new_cluster_starts_with_the_newest_format(tmp_path, options, expected):
-    assert 0 == make(tmp_path / "ledger", *options).code
-    assert expected == load_config(tmp_path / "ledger" / "node2").initial_chain_format
-
-
 def test_node_files_contain_no_absolute_path(tmp_path):
     assert 0 == make(tmp_path / "ledger", "--postgres", "dbname=ledger").code
     for name in ("node1", "node2", "node3"):

@@ -8,7 +8,6 @@ import httpx
 import pytest
 
 from bitnexus.cluster.errors import ExitCode
-from bitnexus.node.config import load_config
 from tests.cluster.up_stage import (
     DEADLINE_S,
     ONE_NODE,
@@ -49,7 +48,6 @@ def test_a_cluster_records_survives_and_resumes(tmp_path):
         assert run("verify", "--data-dir", node["data_dir"]).code == 0
     with up(data_dir) as second:
         again = second.next_line()
-        assert 1 == load_config(data_dir / "node1").initial_chain_format, "only for a new ledger"
         assert [n["http"] for n in again["nodes"]] == [n["http"] for n in ready["nodes"]]
         for user in ("before", "after"):
             shown = run("transactions", user, "--json", *nodes).document

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.asyncio
 @asynccontextmanager
 async def led_by_node1(directory, script="run_stalling_node.py"):
     script = Path(__file__).with_name(script)
-    async with local_cluster(directory, node1=script, restart=False) as cluster:
+    async with local_cluster(directory, node1=script, restart=False, new_chain_format=3) as cluster:
         for url in cluster.urls:  # the cluster has started as soon as a majority runs
             async with LedgerClient(url, timeout_s=DEADLINE_S) as ledger:
                 await ledger.record_transaction(user_id="ada", kind="pay", payload=0)

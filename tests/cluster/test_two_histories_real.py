@@ -40,7 +40,9 @@ async def fork(tmp_path_factory):
     """Returns the first history, and the second history of each attack."""
     base = tmp_path_factory.mktemp("fork")
     signer = FileSigner.create(base / "ada.key")
-    async with local_cluster(base / "data", node1=malicious_node.__file__) as cluster:
+    async with local_cluster(
+        base / "data", node1=malicious_node.__file__, new_chain_format=3
+    ) as cluster:
         own, genesis = cluster.data_dirs["node1"], cluster.directory.genesis
         majority = Policy(genesis_block(genesis).hash)
         async with LedgerClient(cluster.urls[0]) as ledger:

@@ -108,7 +108,7 @@ async def test_token_examples_show_the_responses_of_a_real_node(tmp_path):
 )
 async def test_account_examples_show_the_responses_of_a_real_node(tmp_path, examples):
     async with (
-        Node(*cluster_folders(tmp_path, 1)) as node,
+        Node(*cluster_folders(tmp_path, 1, initial_chain_format=3)) as node,
         http_api(node) as server,
         http_client(server.url) as http,
     ):

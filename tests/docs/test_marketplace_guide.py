@@ -69,7 +69,7 @@ def test_the_commands_with_the_guide_s_tokens(tmp_path, served):
         return subprocess.check_output(["bash", "-ec", script], timeout=60, **options(token))
 
     environment["BITNEXUS_WEBHOOK_SECRET"] = shell(f"{secret}; echo -n $BITNEXUS_WEBHOOK_SECRET")
-    shell("bitnexus cluster upgrade", "admin")  # unlike `bitnexus up`, the fixture has format 1
+    shell("bitnexus cluster upgrade", "admin")  # unlike `bitnexus up`, the fixture has format 3
     shell(tokens, "admin")
     shell(accounts)
     with background(service.replace("8080", "0"), **options("market-pay")) as web:

@@ -38,7 +38,7 @@ async def test_a_replica_serves_the_reports(tmp_path, monkeypatch):
     page = text_of("operate/members.md")
     first, second = examples_in(page, "python")
     async with AsyncExitStack() as stack:
-        (voter,) = await start_all(stack, cluster_folders(tmp_path, 1))
+        (voter,) = await start_all(stack, cluster_folders(tmp_path, 1, initial_chain_format=3))
         for name in ("ada", "shop"):
             await voter.open_account(name, currency="EUR", floor=None)
         replica = await add_replica(stack, voter, tmp_path / "standby")

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 async def served(tmp_path_factory):
     (config,) = cluster_folders(tmp_path_factory.mktemp("node"), 1)
     async with Node(config) as node, http_api(node) as server:
-        await node.require_format(3, may_switch=True, timeout_s=60)
+        await node.switch_format(3, timeout_s=60)
         yield node, server.url
 
 

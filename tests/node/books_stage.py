@@ -87,6 +87,7 @@ def pay(source, target, amount, **more):
 
 @asynccontextmanager
 async def served_books(directory, clients=TOKENS, **options):
+    options.setdefault("initial_chain_format", 3)
     async with running_cluster(directory, tokens=clients, **options) as cluster:
         _, follower, _ = await cluster.leader_first()
         server = await cluster.serve(follower)

@@ -249,7 +249,7 @@ class FakeNode:
             raise NoLeaderError(f"no leader confirmed the read within {timeout_s:g} s")
         return self.applied_index
 
-    async def require_format(self, wanted, *, may_switch, timeout_s):
+    async def require_format(self, wanted, *, timeout_s):
         raise ChainFormatError(f"this node cannot switch to format {wanted}")
 
     async def wait_applied(self, index, *, timeout_s):

@@ -40,7 +40,11 @@ def _release():
 
 
 def cluster_folders(base, size, *, hosts=("127.0.0.1",) * 9, **settings):
-    """Create the data directories of a new cluster. `hosts` are the peer addresses' hosts."""
+    """Create the data directories of a new cluster. `hosts` are the peer addresses' hosts.
+
+    By default, the chain keeps format 1, so that no switch block competes with a test's blocks.
+    """
+    settings.setdefault("initial_chain_format", 1)
     identities = {}
     for number in range(1, size + 1):
         folder = base / f"node{number}"

@@ -12,7 +12,8 @@ from tests.node.real_nodes import cluster_folders, start_all
 
 async def main():
     async with contextlib.AsyncExitStack() as stack:
-        (node,) = await start_all(stack, cluster_folders(pathlib.Path(sys.argv[1]), 1))
+        configs = cluster_folders(pathlib.Path(sys.argv[1]), 1, initial_chain_format=3)
+        (node,) = await start_all(stack, configs)
         print((await node.open_account("ada", currency="EUR", timeout_s=60)).balance)
 
 logging.basicConfig(level=logging.INFO)

@@ -19,6 +19,7 @@ def local_cluster(data_dir, *, nodes=3, node1=None, report=print, **options):
             return *PYTHON, str(node1), "--data-dir", str(directory)
         return node_command(directory)
 
+    options.setdefault("new_chain_format", 1)  # no switch block competes with a test's blocks
     options = {"shape": Shape(nodes=nodes, http_port=0), "command": command} | options
     return LocalCluster(ClusterOptions(data_dir=data_dir, **options), report=report)
 

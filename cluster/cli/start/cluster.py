@@ -80,7 +80,7 @@ def recovery_key(
 ) -> None:
     """Register the key that can continue the ledger from a backup.
 
-    Keep the file offline. This switches a chain of format 1 to format 2, which cannot be undone.
+    Keep the file offline. A chain of format 1 needs `bitnexus cluster upgrade` first.
     """
     existing = load_identity(file).public_key if file.exists() else None
     registered = None if replace and existing is None else _current_status(nodes).recovery_key

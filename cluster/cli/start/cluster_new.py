@@ -138,7 +138,7 @@ class NewCluster:
         bool,
         typer.Option(
             "--no-recovery-key",
-            help="Create no recovery key. The chain then keeps format 1 until it is switched.",
+            help="Create no recovery key.",
         ),
     ] = False
     as_json: JsonOption = False

@@ -302,7 +302,7 @@ def _fitting(scenario: Scenario, options: ChaosOptions) -> Scenario:
         is_chosen = options.workload or options.scenario not in {None, *names()}
         for kind in (one.kind for one in scenario.workload if is_chosen):
             if kind in ACCOUNT_KINDS:
-                why = "it would permanently switch the chain format of a joined cluster"
+                why = "its accounts would stay in the books of a joined cluster"
                 raise ValueError(f"workload: {kind} cannot be used with --join, because {why}")
         plain = [one for one in scenario.workloads if one.kind not in ACCOUNT_KINDS]
         scenario = msgspec.structs.replace(scenario, postgres=False, workload=plain)

@@ -85,9 +85,6 @@ class Authorizer:
         """`field` is the name of the body's list, or None for a single operation."""
         self.earlier: dict[bytes, Operation] = {}
         """Allowed operations that are certain to be the originals with their ids."""
-        self.may_switch = Right.ADMINISTER in client.rights
-        self.has_format = True
-        """False if an allowed operation may need a switch of the chain format."""
         self.guarded_through: str | None = None
         """The latest day of the allowed locks, if the client may only move the lock forward."""
         self._node, self._client, self._timeout_s = node, client, timeout_s
@@ -175,14 +172,10 @@ class Authorizer:
                 raise error
         if (through := self._guarded_day(operation.terms)) is not None:
             # A leader that cannot read format 4 would ignore the mark of `lock_guard`.
-            await self._node.require_format(
-                AUTHORS_FORMAT, may_switch=False, timeout_s=self._timeout_s
-            )
+            await self._node.require_format(AUTHORS_FORMAT, timeout_s=self._timeout_s)
             self.guarded_through = max(through, self.guarded_through or "")
-        if self.may_switch:
-            self.has_format = False
-        elif (needed := required_format(operation)) > self._format:
-            await self._node.require_format(needed, may_switch=False, timeout_s=self._timeout_s)
+        if (needed := required_format(operation)) > self._format:
+            await self._node.require_format(needed, timeout_s=self._timeout_s)
         if self._is_list:  # only now, because the size of another scope's original is private
             await self._budget.charge_reads(operation, parties_of(operation))
         return operation

@@ -30,7 +30,6 @@ from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_text
 from bitnexus.node.protocol.outcomes import Accepted, Decided, NodeReceipt, Wait
 from bitnexus.node.protocol.problem_kinds import ProblemKind, fault_error
 from bitnexus.node.protocol.receipts import receipt_shape
-from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.shapes import (
     MAX_TIMEOUT_MS,
     BatchAnswer,
@@ -130,18 +129,17 @@ async def submit_operations(
 ) -> list[Outcome]:
     """Submit transactions that need chain format 2 or 3. `path_of` locates each in the request.
 
-    `has_format` is true if the caller has checked that the chain needs no switch. With
+    `has_format` is true if the caller has checked the chain's format. With
     `is_guarded`, the leader omits a lock that would reopen a day.
 
     Raises:
         ProblemError: a signature is invalid. Nothing was recorded.
-        ChainFormatError: the chain has an older format, and the client may not switch it.
+        ChainFormatError: the chain has an older format.
     """
     node, timeout_s = api.node, request.query.integer("timeout_ms") / 1000
     try:
         if not has_format:
-            may_switch = Right.ADMINISTER in request.client.rights
-            await require_format_of(node, raws, may_switch=may_switch, timeout_s=timeout_s)
+            await require_format_of(node, raws, timeout_s=timeout_s)
         applied_index = node.applied_index
         left_s, author = request.begin_submit(), request.client.author
         if is_guarded:

@@ -178,7 +178,7 @@ def _read_grant(body: bytes) -> NewToken:
 
 async def _catch_up(api: ApiContext, request: ApiRequest) -> None:
     await api.node.read_barrier(timeout_s=request.begin_submit())
-    await api.node.require_format(TOKENS_FORMAT, may_switch=False, timeout_s=request.begin_submit())
+    await api.node.require_format(TOKENS_FORMAT, timeout_s=request.begin_submit())
 
 
 def _check_new(tokens: ValidTokens, grant: NewToken) -> None:

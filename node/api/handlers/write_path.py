@@ -99,12 +99,7 @@ class WriteCall:
         """Decide a group or a batch without recording it."""
         node, authorizer = self._api.node, self._authorizer
         # Choose the block first, so that the rights are never checked against an older block.
-        run = await DryRun.begin(
-            node,
-            partial(asyncio.sleep, 0),
-            may_switch=authorizer.may_switch,
-            timeout_s=self._timeout_s,
-        )
+        run = await DryRun.begin(node, partial(asyncio.sleep, 0), timeout_s=self._timeout_s)
         results: Results = []
         for part in [members] if is_group else [[one] for one in members]:
             if (problem := await authorizer.first_rejection(part, is_group=is_group)) is not None:
@@ -206,7 +201,7 @@ class WriteCall:
             lambda place: members[place].path,
             Wait.COMMITTED,
             is_ordered=self._is_list,
-            has_format=self._authorizer.has_format,
+            has_format=True,
             is_guarded=self._authorizer.guarded_through is not None,
             writes=members,
         )

@@ -39,5 +39,8 @@ class Owner(Protocol):
     async def wait_applied(self, index: int, *, timeout_s: float) -> int:
         """Wait until block `index` is applied."""
 
-    async def require_format(self, wanted: int, *, may_switch: bool, timeout_s: float) -> None:
-        """Wait until the chain has a format."""
+    async def require_format(self, wanted: int, *, timeout_s: float) -> None:
+        """Check that the chain has at least a format."""
+
+    async def switch_format(self, wanted: int, timeout_s: float) -> None:
+        """Switch the chain to a format."""

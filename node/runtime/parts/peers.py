@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING
 
 from bitnexus.node.peers.disk_ids import KeyReuseGuard
@@ -11,6 +10,7 @@ from bitnexus.node.protocol.outcomes import MemberState
 from bitnexus.node.recovery.bootstrap import check_name
 from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.bulk_copy import BulkCopy, is_far_behind
+from bitnexus.node.runtime.format_switch import initial_format
 from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 from bitnexus.node.runtime.promotion_guard import PromotionGuard
 from bitnexus.node.runtime.shared_settings import shared_settings
@@ -45,6 +45,8 @@ class Peers:
         config, bootstrap, raft = node.config, core.bootstrap, core.raft
         self.own = bootstrap.member(raft.log)
         check_name(config, self.own)
+        is_founder = self.own.public_key in {one.public_key for one in bootstrap.genesis.members}
+        self.initial_format = initial_format(config, stores.chain, is_founder=is_founder)
         self.key_guard = KeyReuseGuard(
             config, term=stores.chain.hard_state.term, name_of=self._name_of, on_refused=node.fail
         )
@@ -76,11 +78,10 @@ class Peers:
             last_report=self.watch.last_report,
             connected=lambda: self.transport.connected,
         )
-        switch_format = partial(node.require_format, may_switch=True)
         self.administration = Administration(
             core.loop,
             core.replica,
-            switch_format=lambda wanted, timeout_s: switch_format(wanted, timeout_s=timeout_s),
+            switch_format=node.switch_format,
             wait_approved=core.approvals.wait_exchanged,
             confirm_clock=core.clock.confirm,
             check_promotion=self.promotions.check,

@@ -82,11 +82,6 @@ def test_ids_for_openshift_survive_a_parent_chart(tmp_path):
     assert ["1000680000"] * 3 == re.findall(r"(?:runAsUser|runAsGroup|fsGroup): (\S+)", text)
 
 
-def test_only_an_explicit_initial_format_overrides_the_format_that_init_records():
-    assert '"has_default_format": true' in render().stdout
-    assert '"has_default_format": false' in render("settings.initial_chain_format=3").stdout
-
-
 def test_schema_lists_the_keys_of_node_toml():
     listed = json.loads((CHART / "values.schema.json").read_text())["properties"]["settings"]
     assert set(NodeConfig.__struct_fields__) - NOT_SETTINGS == set(listed["properties"])

@@ -271,17 +271,6 @@ def test_adoption_of_an_empty_volume_starts_no_join(world):
     assert "the volume is empty" in world.start()
 
 
-def test_only_a_ledger_with_a_recorded_format_overrides_the_default_format(world):
-    def started_format(**values):
-        world.set_values(settings={"initial_chain_format": 2}, **values)
-        assert world.start() is None
-        return load_config(world.node).initial_chain_format
-
-    assert 2 == started_format(has_default_format=True)
-    (world.base / "initial-format").write_text("3")
-    assert [3, 2] == [started_format(has_default_format=True), started_format()]
-
-
 def test_gate_waits_for_a_running_recovery(world):
     with DirectoryLock(world.node / "lock"):
         assert "is in use" in world.start()

@@ -55,7 +55,7 @@ async def served(config):
 
 
 async def test_restore_that_removes_the_block_in_flight_is_reported(tmp_path):
-    (config,), file = cluster_folders(tmp_path, 1), tmp_path / "position"
+    (config,), file = cluster_folders(tmp_path, 1, initial_chain_format=3), tmp_path / "position"
     async with served(config) as ledger:
         await ledger.open_account("kept", currency="EUR")
     shutil.copytree(config.data_dir, tmp_path / "backup")
@@ -73,7 +73,7 @@ async def test_restore_that_removes_the_block_in_flight_is_reported(tmp_path):
 async def test_the_manuals_key_survives_the_loss_and_repetition_of_operations(tmp_path):
     (code,) = (one for one in examples("develop/events.md", "python") if "def event_key" in one)
     exec(code[code.index("def event_key") :], manual := {})  # noqa: S102 - our own page
-    (config,), keys, ids = cluster_folders(tmp_path, 1), set(), set()
+    (config,), keys, ids = cluster_folders(tmp_path, 1, initial_chain_format=3), set(), set()
     backup = shutil.copytree(config.data_dir, tmp_path / "backup")
     for history in "lost", "recovered":
         shutil.rmtree(config.data_dir)
@@ -95,7 +95,7 @@ async def test_the_manuals_key_survives_the_loss_and_repetition_of_operations(tm
 
 
 async def test_lag_counts_from_the_oldest_undelivered_webhook(tmp_path):
-    async with served(cluster_folders(tmp_path, 1)[0]) as ledger:
+    async with served(cluster_folders(tmp_path, 1, initial_chain_format=3)[0]) as ledger:
         opened = [await ledger.open_account(name, currency="EUR") for name in "abcd"]
         first = opened[1].read_index
         status = await Relay(ledger, Receiver(), tmp_path / "position", from_index=first).status()

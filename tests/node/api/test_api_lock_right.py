@@ -135,7 +135,7 @@ async def test_a_token_of_the_access_file_needs_chain_format_4(tmp_path):
     async with served_books(tmp_path, initial_chain_format=3) as books:
         refused = await books.post("period-locks", {"through": LOCKED}, token="read-lock")
         assert "format 4" in refused.json()["detail"]
-        await books.node.require_format(4, may_switch=True, timeout_s=60)
+        await books.node.switch_format(4, timeout_s=60)
         for day, status in ((LOCKED, 201), (EARLIER, 403)):
             response = await books.post("period-locks", {"through": day}, token="read-lock")
             assert status == response.status_code

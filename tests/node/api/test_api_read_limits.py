@@ -36,7 +36,7 @@ async def books(tmp_path_factory):
         patch.setattr("bitnexus.node.books.read_budget.monotonic", lambda: 0)
         async with served_books(tmp_path_factory.mktemp("books")) as served:
             node, names = served.node, [f"ada-{number}" for number in range(500)]
-            await node.require_format(2, may_switch=True, timeout_s=60)
+            await node.switch_format(2, timeout_s=60)
             await asyncio.gather(
                 *(node.open_account(name, currency="EUR", floor=None) for name in names)
             )

@@ -307,7 +307,7 @@ TOKEN_CALLS = [
 @pytest.mark.asyncio
 async def test_token_responses_match_the_document(tmp_path):
     async with served_books(tmp_path) as books:
-        await books.node.require_format(4, may_switch=True, timeout_s=60)
+        await books.node.switch_format(4, timeout_s=60)
         books.http.base_url, headers = books.http.base_url.join("/"), bearer(books.tokens["admin"])
         document = await books.read("openapi.json")
         for method, path, target, body, status in TOKEN_CALLS:

@@ -56,7 +56,7 @@ async def stage(tmp_path_factory):
     running = running_cluster(tmp_path_factory.mktemp("costly"), 1, tokens=tokens)
     async with running as cluster, AsyncExitStack() as stack:
         node, (admin, reader) = cluster.nodes["node1"], cluster.secrets.values()
-        await node.require_format(4, may_switch=True, timeout_s=60)
+        await node.switch_format(4, timeout_s=60)
         meter = WorkMeter(stack.enter_context(pytest.MonkeyPatch.context()))
         server = await cluster.serve("node1")
         client = http_client(server.url, headers=bearer(admin), timeout=600)

@@ -77,7 +77,7 @@ async def stage(request, tmp_path_factory):
     config = NodeConfig(data_dir=directory, name="node1", http_port=0, access_file=Path(file.name))
     async with AsyncExitStack() as stack:
         node, *others = await start_all(stack, cluster_folders(directory, 1 if has_quorum else 2))
-        await node.require_format(3, may_switch=True, timeout_s=60)
+        await node.switch_format(3, timeout_s=60)
         for name in ("c:n", "c:e"):
             await node.open_account(name, currency=costly_ledger.CURRENCY, decimals=2, floor=None)
         for other in others:

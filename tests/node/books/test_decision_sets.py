@@ -35,7 +35,7 @@ async def books(tmp_path_factory, always_indexed):
     """Serve a mixed history and then a regular history, with no block in memory."""
     async with served_books(tmp_path_factory.mktemp("sets")) as served:
         node = served.node
-        await node.require_format(4, may_switch=True, timeout_s=60)
+        await node.switch_format(4, timeout_s=60)
         await mixed_history.fill(node, Random(1), 120)
         await fill_in_phases(node)
         await wait_saved(node)

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def books(tmp_path_factory):
     async with served_books(tmp_path_factory.mktemp("books")) as served:
-        await served.node.require_format(3, may_switch=True, timeout_s=60)
+        await served.node.switch_format(3, timeout_s=60)
         served.node.config = replace(served.node.config, audit_all_writes=True)
         served.url = str(served.http.base_url.join("/"))
         yield served

@@ -126,7 +126,9 @@ def small_limits(monkeypatch):
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def template(tmp_path_factory):
-    ledger = Ledger(*cluster_folders(tmp_path_factory.mktemp("template"), 1))
+    ledger = Ledger(
+        *cluster_folders(tmp_path_factory.mktemp("template"), 1, initial_chain_format=3)
+    )
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(account_snapshots, "MIN_ACCOUNTS", 1)
         async with Node(ledger.config) as node:

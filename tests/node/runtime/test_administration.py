@@ -4,7 +4,6 @@ from contextlib import AsyncExitStack
 from types import SimpleNamespace
 
 import pytest
-from msgspec.structs import replace
 from nacl.signing import SigningKey
 from structlog.testing import capture_logs
 
@@ -81,21 +80,12 @@ async def test_mistyped_address_cannot_break_the_quorum(tmp_path):
 
 
 @pytest.mark.asyncio
-@pytest.mark.parametrize(
-    ("initial", "newest", "expected"),
-    [(3, (3, 3), 3), (1, (3, 3), 2), (3, (2, 3), 2)],
-    ids=["new cluster", "settings of 0.3", "a member refuses"],
-)
-async def test_leader_initializes_the_format_and_the_key(tmp_path, initial, newest, expected):
-    settings = {"initial_chain_format": initial, "initial_recovery_key": KEY.hex()}
-    configs = [
-        replace(config, max_chain_format=limit, **settings)
-        for config, limit in zip(cluster_folders(tmp_path, 2), newest, strict=True)
-    ]
+async def test_leader_initializes_the_format_and_the_key(tmp_path):
+    configs = cluster_folders(tmp_path, 2, initial_chain_format=3, initial_recovery_key=KEY.hex())
     async with started_nodes(configs) as (node, _):
         await spin_until(lambda: node.status().recovery_key is not None)
         await node.read_barrier(timeout_s=5)
-        assert (KEY, expected) == (node.status().recovery_key, node.status().chain_format)
+        assert (KEY, 3) == (node.status().recovery_key, node.status().chain_format)
 
 
 @pytest.mark.asyncio

@@ -28,7 +28,7 @@ FIELD = re.compile(r'(\w+)=("(?:\\.|[^"\\])*"|\S+)')
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def books(tmp_path_factory):
     async with served_books(tmp_path_factory.mktemp("books")) as served:
-        await served.node.require_format(4, may_switch=True, timeout_s=60)
+        await served.node.switch_format(4, timeout_s=60)
         yield served
 
 

@@ -29,7 +29,7 @@ def member(number):
 @asynccontextmanager
 async def leader_of(tmp_path, old):
     """Yield a leader with the learner `old`, and a function that replaces that learner."""
-    (config,), (port,) = cluster_folders(tmp_path, 1), free_ports(1)
+    (config,), (port,) = cluster_folders(tmp_path, 1, initial_chain_format=2), free_ports(1)
 
     async def replace_with(new):
         fields = {"name": new.name, "public_key": new.public_key.hex()}

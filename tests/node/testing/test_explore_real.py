@@ -101,7 +101,7 @@ def test_a_batch_is_recorded_in_part_if_the_leader_stalls_after_a_block(tmp_path
         return seal_next(replica, intake)
 
     async def on_a_cluster():
-        async with running_cluster(tmp_path, http=True) as cluster:
+        async with running_cluster(tmp_path, http=True, initial_chain_format=3) as cluster:
             port = cluster.servers[await cluster.leader()].port
             async with LedgerClient(f"http://127.0.0.1:{port}") as client:
                 for name in ("ada", "shop"):

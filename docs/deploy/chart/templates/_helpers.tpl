@@ -8,9 +8,9 @@
 {{- end }}
 {{- end }}
 
-{{/* The keys of node.toml that all pods share, as JSON. A higher default format would switch existing ledgers, so `init` records the format of a new ledger. */}}
+{{/* The keys of node.toml that all pods share, as JSON. */}}
 {{- define "ledger.settings" }}
-{{- $initial := dict "initial_chain_format" 3 "initial_recovery_key" .Values.recoveryPublicKey }}
+{{- $initial := dict "initial_recovery_key" .Values.recoveryPublicKey }}
 {{- mergeOverwrite $initial (.Values.settings | default dict) | toJson }}
 {{- end }}
 

@@ -10,7 +10,6 @@ data:
       "replicas": {{ .Values.replicas }},
       "hold": {{ .Values.hold | default list | toJson }},
       "claim_check": {{ .Values.claimCheck }},
-      "has_default_format": {{ not (hasKey (.Values.settings | default dict) "initial_chain_format") }},
       "settings": {{ include "ledger.settings" . }}
     }
   client.sh: |

@@ -36,7 +36,7 @@ async def test_only_small_blocks_are_read_concurrently():
 
 
 async def test_a_block_that_the_node_lacks_is_awaited(tmp_path):
-    async with running_cluster(tmp_path, size=1) as cluster:
+    async with running_cluster(tmp_path, size=1, initial_chain_format=3) as cluster:
         ((name, node),) = cluster.nodes.items()
         server = await cluster.serve(name)
         index = (await node.open_account("ada", currency="EUR")).read_index + 1

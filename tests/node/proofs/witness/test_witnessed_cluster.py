@@ -49,6 +49,7 @@ def names(proved):
 
 
 async def check_accounts(ledger, policy):
+    await ledger.upgrade_chain(to=2)
     await ledger.open_account("world", currency="EUR", floor=None)
     await ledger.open_account("ada", currency="EUR")
     transfer = await ledger.transfer("world", "ada", "5", "EUR")

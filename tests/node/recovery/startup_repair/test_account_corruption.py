@@ -23,7 +23,7 @@ async def balances_at(node):
 
 @pytest.mark.asyncio
 async def test_damaged_decisions_and_deleted_indexes_leave_the_same_balances(tmp_path):
-    configs = [quiet(config) for config in cluster_folders(tmp_path, 3)]
+    configs = [quiet(config) for config in cluster_folders(tmp_path, 3, initial_chain_format=2)]
     patient = {"timeout_s": DEADLINE_S}
     async with started_nodes(configs) as nodes:
         await nodes[0].open_account("bank", currency="EUR", floor=None, **patient)
@@ -32,7 +32,8 @@ async def test_damaged_decisions_and_deleted_indexes_leave_the_same_balances(tmp
         await nodes[0].transfer("bank", "ada", "100", "EUR", **patient)
         payment = await nodes[0].transfer("ada", "shop", "19.99", "EUR", **patient)
         hold = await nodes[0].transfer("ada", "shop", "5", "EUR", hold_s=600, **patient)
-        await nodes[0].increase(hold.id, amount="2", hold_s=900, **patient)  # switches to format 3
+        await nodes[0].administration.upgrade(to=3, **patient)
+        await nodes[0].increase(hold.id, amount="2", hold_s=900, **patient)
         for _ in range(2):  # the commit index on every disk passes the hold
             await nodes[0].record_transaction(user_id="ada", kind="note", payload=0, **patient)
         assert [BALANCES] * 3 == [await balances_at(node) for node in nodes]

@@ -399,6 +399,8 @@ async def test_a_halt_logs_that_its_override_cannot_be_saved(sites, monkeypatch)
 
 
 async def test_the_initial_recovery_key_is_registered_only_by_an_active_node(sites):
+    async with Node(sites.old) as node:
+        await node.administration.upgrade(to=2, timeout_s=120)
     await sites.restore()
     await write_session([sites.old], **sites.repository)
     config = replace(sites.new, initial_recovery_key=bytes(make_key(7).verify_key).hex())
@@ -421,6 +423,7 @@ async def test_a_node_stays_pending_through_a_restart_until_a_member_is_added(si
 
 
 async def test_an_expiry_in_a_copy_halts_a_rollback_but_no_takeover(sites, copy, tmp_path):
+    sites.old = replace(sites.old, initial_chain_format=2)
     with pytest.MonkeyPatch.context() as patch:
         async with Node(sites.old) as node:
             patch.setattr(
@@ -444,6 +447,7 @@ async def test_an_expiry_in_a_copy_halts_a_rollback_but_no_takeover(sites, copy,
 
 async def restore_with_overdue_holds(sites, count):
     """Recover a chain in which `count` overdue holds reserve all of Ada's money."""
+    sites.old = replace(sites.old, initial_chain_format=4)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ExpirySchedule, "due_us", lambda _: 1 << 62)
         async with Node(sites.old) as node:
@@ -478,7 +482,6 @@ async def test_an_overdue_hold_does_not_end_the_pending_state(sites, tmp_path):
 
 
 async def test_a_revocation_does_not_end_the_pending_state(sites):
-    sites.old = replace(sites.old, initial_chain_format=4)
     await restore_with_overdue_holds(sites, 1)
     change = Revoke(name=None, digests=("1" * 64,), by="admin", by_digest="0" * 64)
     async with Node(replace(sites.new, **sites.repository)) as node:
