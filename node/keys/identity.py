@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Final
 
 import nacl.exceptions
 from nacl.signing import SigningKey, VerifyKey
-from zmq.utils import z85
 
 from bitnexus.node.protocol.input.signing import seed_in
 from bitnexus.node.system.files.directory_sync import sync_directory
@@ -53,7 +52,7 @@ class Identity:
             signing_key=signing_key,
             public_key=public_key,
             curve_public_z85=curve_public_z85(public_key),
-            curve_secret_z85=z85.encode(bytes(signing_key.to_curve25519_private_key())),
+            curve_secret_z85=_z85(bytes(signing_key.to_curve25519_private_key())),
         )
 
     @property
@@ -143,7 +142,7 @@ def curve_public_z85(public_key: bytes) -> bytes:
         point = VerifyKey(public_key).to_curve25519_public_key()
     except (nacl.exceptions.RuntimeError, nacl.exceptions.ValueError) as error:
         raise IdentityError(f"{public_key.hex()}: not an Ed25519 public key") from error
-    return z85.encode(bytes(point))
+    return _z85(bytes(point))
 
 
 def _mark_unused(path: Path, public_key: bytes) -> None:
@@ -202,3 +201,9 @@ def _load_private(path: Path) -> bytes:
         return os.read(descriptor, _MAX_FILE_BYTES)
     finally:
         os.close(descriptor)
+
+
+def _z85(key: bytes) -> bytes:
+    from zmq.utils import z85  # noqa: PLC0415 - the light client exports IdentityError without pyzmq
+
+    return z85.encode(key)
