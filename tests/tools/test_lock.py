@@ -22,7 +22,7 @@ def test_a_lock_is_written_with_hashes_and_without_addresses(name):
 
 
 def test_the_locks_are_those_that_are_installed():
-    assert list(environment.BASE.sources) == list(lock.RECIPES)
+    assert list(environment.LOCKS) == list(lock.RECIPES)
 
 
 def test_newer_versions_are_taken_only_when_asked(monkeypatch):
