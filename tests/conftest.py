@@ -1,4 +1,4 @@
-"""Shared test setup: `--thorough`, hypothesis profiles, signals, and a final check.
+"""Shared test setup: `--thorough`, markers, hypothesis profiles, signals, and a final check.
 
 The default hypothesis profile tries the same examples in every run, so that failures are
 reproducible. `pytest --hypothesis-profile=explore` searches for new examples.
@@ -7,8 +7,6 @@ reproducible. `pytest --hypothesis-profile=explore` searches for new examples.
 from __future__ import annotations
 
 import gc
-import json
-import os
 import signal
 import sys
 from collections import defaultdict
@@ -19,6 +17,8 @@ import pytest
 import structlog.dev
 import typer.testing
 from hypothesis import settings
+
+from tools.suites import suite_of
 
 # The shared fixtures. A module follows those that it imports, or pytest could not rewrite them.
 pytest_plugins = [
@@ -32,8 +32,6 @@ pytest_plugins = [
 ]
 
 ROOT = Path(__file__).resolve().parents[1]
-TOTALS = os.environ.pop("BITNEXUS_TEST_TOTALS", None)
-"""The file in which `tools/check.py` collects the totals. Nested pytest runs do not inherit it."""
 
 settings.register_profile("house", derandomize=True, deadline=None, print_blob=True)
 settings.register_profile("explore", deadline=None, print_blob=True, max_examples=5_000)
@@ -65,6 +63,11 @@ def pytest_configure(config: pytest.Config) -> None:
     if sys.version_info < (3, 13):
         unconnected = r"unclosed <ssl\.SSLSocket .*laddr=\([^)]*\)>"
         config.addinivalue_line("filterwarnings", f"ignore:{unconnected}:ResourceWarning")
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Give each test the marker of its suite."""
+    item.add_marker(suite_of(item.nodeid.partition("::")[0]))
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -101,22 +104,10 @@ def pytest_runtest_setup() -> None:
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Append this process's counts, and the reasons for its skipped tests, to the totals."""
-    if TOTALS is None:
-        return
-    reports = defaultdict(list, terminalreporter.stats)
-    totals = {
-        "passed": len(reports["passed"]),
-        "failed": [one.nodeid for one in reports["failed"] + reports["error"]],
-        "skipped": [one.longrepr[2].removeprefix("Skipped: ") for one in reports["skipped"]],
-    }
-    with Path(TOTALS).open("a") as file:
-        file.write(json.dumps(totals) + "\n")
-
-
-def pytest_sessionfinish() -> None:
+@pytest.fixture(autouse=True, scope="session")
+def single_imports():
     """Fail if a project file was imported under two names, which would break `except` clauses."""
+    yield
     loaded: dict[Path, dict[int, str]] = defaultdict(dict)
     for name, module in list(sys.modules.items()):
         file = getattr(module, "__file__", None)
@@ -127,5 +118,4 @@ def pytest_sessionfinish() -> None:
         for file, names in loaded.items()
         if len(names) > 1 and file.is_relative_to(ROOT) and ".venv" not in file.parts
     ]
-    if doubled:
-        pytest.exit("\n".join(doubled), returncode=pytest.ExitCode.TESTS_FAILED)
+    assert not doubled, "\n".join(doubled)

@@ -16,7 +16,7 @@ import venv
 from pathlib import Path
 from typing import Final
 
-from tools.check import ROOT, files_in_memory, suite
+from tools.check import OPTIONS, ROOT, files_in_memory
 from tools.environment import sealed
 
 EQUIVALENCE_TESTS: Final = (
@@ -105,7 +105,7 @@ def run_tests(variant: str, tests: list[str], directory: Path) -> int:
         # A sanitizer exits at once, so a report in a captured descriptor would be lost.
         tests = ["--capture=sys", "--timeout=1200", *tests]
     subprocess.run([python, "-c", ASSERT_LIBRARY, str(library)], env=variables, check=True)
-    return subprocess.call([python, "-m", *suite(*tests)], cwd=ROOT, env=variables)
+    return subprocess.call([python, "-m", "pytest", *OPTIONS, *tests], cwd=ROOT, env=variables)
 
 
 def main() -> None:

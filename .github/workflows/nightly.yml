@@ -34,11 +34,10 @@ jobs:
           - thorough-storage
           - thorough-consensus
           - thorough-browser
-          - thorough-page-accounts
           - thorough-cli
           - thorough-offline
           - thorough-bench
-          - thorough-format-2
+          - thorough-searches
     container:
       image: node:20-bookworm # Debian 12 with Git and Node.js 20
       options: --init --privileged --shm-size=8g # tests create namespaces and mounts

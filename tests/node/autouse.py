@@ -3,17 +3,27 @@
 They patch the client, so they must not apply to the failover tests of real clusters.
 """
 
+from unittest import mock
+
 import pytest
 
 from bitnexus.node.client.http import Response
 from bitnexus.node.client.retrying import HttpNodes
+from bitnexus.node.system.aio import child_process
 from tests.node.fork_server import forking_index_processes
 from tests.node.scripted_node import SCRIPTED_URLS
 
 
-@pytest.fixture(autouse=True, scope="session")
+@pytest.fixture(scope="session")
 def fork_server():
-    with forking_index_processes():
+    with forking_index_processes() as spawn:
+        yield spawn
+
+
+@pytest.fixture(autouse=True, scope="module")
+def forked_index_processes(fork_server):
+    """End the patch with each file, because the process may run other directories afterwards."""
+    with mock.patch.object(child_process, "spawn", fork_server):
         yield
 
 

@@ -17,7 +17,6 @@ import sys
 from contextlib import contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
-from unittest import mock
 
 from bitnexus.node.system.aio import child_process
 
@@ -49,7 +48,7 @@ class ForkedProcess:
 
 @contextmanager
 def forking_index_processes():
-    """Run the server, and send it the index processes that `spawn` would start."""
+    """Run the server, and yield a replacement of `spawn` that sends it the index processes."""
     spawn = child_process.spawn
     server, passed = socket.socketpair(type=socket.SOCK_SEQPACKET)
 
@@ -60,8 +59,8 @@ def forking_index_processes():
         process = subprocess.Popen(
             [sys.executable, "-P", __file__], stdin=passed, start_new_session=True
         )
-    with process, server, mock.patch.object(child_process, "spawn", start):
-        yield
+    with process, server:
+        yield start
 
 
 def serve():

@@ -31,7 +31,8 @@ import sys
 from tools import check, termination
 
 termination.GRACE_S = float(sys.argv.pop())
-check.DEFAULT_SUITES = (("suite", sys.argv.pop()),) * 3
+check.FOREGROUND = ("suite", sys.argv.pop())
+check.BACKGROUND = (check.FOREGROUND,) * 2
 check.main()
 """
 
@@ -41,8 +42,9 @@ def test_a_terminated_run_ends_its_suites_and_their_servers(tmp_path, number):
     """Every process holds the pipe open, so the pipe ends only when all of them have exited."""
     (tmp_path / "suite.py").write_text(SUITE)
     os.mkfifo(pipe := tmp_path / "events")
-    command = [sys.executable, "-c", RUN, "tests", str(pipe), "5"]
+    command = [sys.executable, "-c", RUN, "tests", "--all", str(pipe), "5"]
     variables = os.environ | {"PYTHONPATH": str(tmp_path), "TMPDIR": str(tmp_path)}
+    variables["COVERAGE_FILE"] = str(tmp_path / "coverage")  # the run erases this file
     with (
         subprocess.Popen(command, cwd=check.ROOT, env=variables, stdin=subprocess.PIPE) as run,
         pipe.open() as events,

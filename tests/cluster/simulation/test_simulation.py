@@ -21,8 +21,6 @@ from tests.house_rules import ROOT
 from tests.support.subprocesses import run_captured
 
 THOROUGH = pytest.mark.thorough
-FRESH = [secrets.randbits(32) for _ in range(8)]
-"""New seeds for every test run."""
 LONG_NODE_S = 100.0
 """Scenarios with more virtual seconds, summed over all nodes, run only with --thorough."""
 
@@ -145,10 +143,10 @@ def test_regression_seed_passes(scenario):
     assert simulate(pinned(scenario)).violation is None
 
 
-@pytest.mark.parametrize(
-    "seed", [FRESH[0], *(pytest.param(seed, marks=THOROUGH) for seed in FRESH[1:])]
-)
-def test_a_fresh_seed_is_clean(seed):
+@pytest.mark.parametrize("turn", [0, *(pytest.param(turn, marks=THOROUGH) for turn in range(1, 8))])
+def test_a_fresh_seed_is_clean(turn):
+    seed = secrets.randbits(32)  # not a parameter, because all workers must collect the same ids
+    sys.stdout.write(f"seed {seed}\n")
     for profile in ("chaos", "disk", "network", "membership", "stalls"):
         scenario = Scenario(seed=seed, nodes=(3, 5, 7)[seed % 3], seconds=20.0, profile=profile)
         assert simulate(scenario).violation is None, f"{scenario}"
