@@ -99,6 +99,7 @@ async def test_a_lost_meta_page_loses_no_acknowledged_record(members):
 
     await start(follower, members[2])
     assert str(record_id) in await members[2].ids()
+    assert follower.has_logged("last_write_repeated")
     assert not follower.has_logged("chain_damaged")
 
 
