@@ -26,7 +26,7 @@ from bitnexus.storage.lmdb.page_check import (
     next_roots,
     unused_pages,
 )
-from bitnexus.storage.lmdb.pages import PageFile
+from bitnexus.storage.lmdb.pages import TREE_BYTES, PageFile, Tree
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -84,7 +84,9 @@ def find_unfinished_write(path: Path, opened_transaction: int) -> UnfinishedWrit
     following = newest.transaction + 1
     is_torn = False
     for root in next_roots(pages, newest):
-        is_torn = is_torn or pages.stray_transaction(root) == following
+        record = pages.find(root, (META.encode(),)) or b""
+        places = [root, Tree.decode(record).root] if len(record) == TREE_BYTES else [root]
+        is_torn = is_torn or following in map(pages.stray_transaction, places)
         marker = _marker_at(pages, root)
         if marker is None or marker.transaction != following:
             continue

@@ -378,16 +378,17 @@ class Salvage:
         committed = [meta.transaction for meta in metas]
         if not _are_in_a_row(written) and _are_in_a_row(committed):
             written = committed  # a meta page leads to a stale marker
+        later = [number + step for number in written for step in (1, 2) if number + step in strays]
+        if later and max(later) > max(written):
+            written = [max(later)]
         in_a_row = _are_in_a_row(written)
         # For equal ids, the marker reachable from a meta page wins. The other write was
         # interrupted.
         found = [marker for marker in in_use if marker] + list(markers)
         for marker in sorted(found, key=lambda one: one.transaction, reverse=True):
             beyond = [marker.transaction - number for number in written]
-            if in_a_row and max(written) > marker.transaction:
+            if max(written, default=0) > marker.transaction:
                 break  # the last write's marker is lost
-            if marker.transaction in strays and not {1, 2}.isdisjoint(beyond):
-                return marker
             is_cut_short = in_a_row and max(written) < marker.transaction
             is_there = self._header(marker.last_index, marker.last_hash) is not None
             if not {0, 1}.isdisjoint(beyond) and (is_there or not is_cut_short):

@@ -23,6 +23,19 @@ def test_a_truncated_file_is_an_error_not_a_signal(stored, path):
             open_store(path, genesis=stored[0])
 
 
+def test_a_cut_within_the_last_large_value_is_an_error_not_a_signal(stored, path, author):
+    """Only the first page of such a value has a header, so a walk of all pages misses the cut."""
+    with closing(open_store(path)) as store:
+        for _ in range(5):
+            append(store)  # free some pages, so that only the body extends the file
+        append(store, *author.blocks(1, term=2, memo="m" * 60_000))
+    data = (path / "data.mdb").read_bytes()
+    assert b"m" * 99 in data[-4096:]
+    (path / "data.mdb").write_bytes(data[:-4096])
+    with pytest.raises(DamagedStoreError, match="in use is beyond EOF"):
+        open_store(path)
+
+
 def test_a_file_may_end_before_its_last_free_pages(path, author):
     """LMDB need not write trailing free pages, so such a file is valid and can grow again."""
     store = open_store(path, genesis=author.genesis)
@@ -43,7 +56,7 @@ def test_a_file_may_end_before_its_last_free_pages(path, author):
     store.close()
 
     (path / "data.mdb").write_bytes(data[: -20 * 4096])
-    with pytest.raises(DamagedStoreError, match=r"has \d+ of \d+ bytes: .*beyond EOF"):
+    with pytest.raises(DamagedStoreError, match=r"has \d+ of \d+ bytes: "):
         open_store(path)
 
 

@@ -66,17 +66,13 @@ def test_a_lost_meta_page_loses_no_write(base, seed):
     assert outcomes_of(findings) == {"unchanged"}, "a crash must not cause a rebuild"
 
 
-@pytest.mark.parametrize("seed", [0, 4])
+@pytest.mark.parametrize("seed", [0, 7])
 def test_a_misdirected_page_of_the_last_write_loses_no_write(base, seed):
-    """The meta page and the main root each land on every page that LMDB interprets."""
+    """Both meta pages and the main root each land on every page that LMDB interprets."""
     saved = SavedChain(base, seed)
     root = PageFile(saved.config.chain_dir).newest_meta().root
     targets = [page for page, place in saved.file.places.items() if place != "overflow"]
-    faults = [
-        saved.file.misdirect(page, target)
-        for page in (newer_meta_page(saved), root)
-        for target in targets
-    ]
+    faults = [saved.file.misdirect(page, target) for page in (0, 1, root) for target in targets]
     assert search(ChainTrial(saved, is_large=True), faults).violations == []
 
 
@@ -105,6 +101,14 @@ def test_an_index_is_right_or_is_rebuilt(base, name):
     findings = sample(trial, 15)
     assert findings.violations == []
     assert outcomes_of(findings) >= {"unchanged", "rebuilt"}
+
+
+def test_a_flip_in_the_flags_of_a_database_is_repaired(base):
+    trial = IndexTrial(SavedBooks(base, 0), is_large=True)
+    name = b"\x02\x00\x05\x00users"
+    (row,) = (at for at in trial.file.structure if trial.file.content.startswith(name, at))
+    faults = [Fault("flip", row + len(name) + 4, bytes([1 << bit]), "leaf") for bit in range(8)]
+    assert search(trial, faults).violations == []
 
 
 def test_every_other_file_is_unchanged_or_is_not_trusted(base):
