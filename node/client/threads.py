@@ -54,15 +54,23 @@ class ThreadCall(Generic[Value]):
         """Return True if the function has returned or raised an exception."""
         return self._outcome is not None
 
+    def add_waiter(self, done: asyncio.Event) -> None:
+        """Set `done` when the function ends. Check `is_done` afterwards, because it may have."""
+        self._waiters[done] = asyncio.get_running_loop()
+
+    def remove_waiter(self, done: asyncio.Event) -> None:
+        """Undo `add_waiter`."""
+        self._waiters.pop(done, None)
+
     async def result(self) -> Value:
         """Return the function's result, or raise its exception."""
         done = asyncio.Event()
-        self._waiters[done] = asyncio.get_running_loop()
+        self.add_waiter(done)
         try:
             while self._outcome is None:
                 await done.wait()
         finally:
-            del self._waiters[done]
+            self.remove_waiter(done)
         if isinstance(self._outcome, BaseException):
             raise self._outcome
         return self._outcome[0]

@@ -89,6 +89,12 @@ class _Plain(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     id: UUID | UnsetType | None = UNSET
 
 
+class _PlainInBatch(_Plain, forbid_unknown_fields=True, gc=False):
+    """A transaction of a batch that qualifies for the fast path. It may have a key."""
+
+    key: str | UnsetType = UNSET
+
+
 class _PlainSlice(NamedTuple):
     """The encoded transactions of a slice, and the number of quotes expected in their JSON."""
 
@@ -134,7 +140,7 @@ _BATCH_DECODER: Final = msgspec.json.Decoder(_RawBatch)
 _OUTLINES_DECODER: Final = msgspec.json.Decoder(_Outlines)
 _ONE_DECODER: Final = msgspec.json.Decoder(_Incoming)
 _SLICE_DECODER: Final = msgspec.json.Decoder(list[_Incoming])
-_PLAIN_DECODER: Final = msgspec.json.Decoder(list[_Plain])
+_PLAIN_DECODER: Final = msgspec.json.Decoder(list[_PlainInBatch])
 _PLAIN_SINGLE_DECODER: Final = msgspec.json.Decoder(_Plain)
 _ENCODER: Final = msgspec.json.Encoder()
 _NUL_ESCAPE: Final = b"\\u0000"
@@ -312,7 +318,7 @@ def read_plain_singles(
         items = [_PLAIN_SINGLE_DECODER.decode(body) for body in bodies]
     except DECODE_ERRORS:
         return None
-    plain = _encode_plain(items, new_ids)
+    plain = _encode_plain(items, _ids_of(items), new_ids)
     # A duplicate key can only add quotes, so equal totals prove that no body has a duplicate.
     if plain is None or plain.quotes != count_quotes(text):
         return None
@@ -339,7 +345,7 @@ def _read_batch(
     for first, part in _slices(texts, len(body)):
         if first:
             yield
-        plain = _read_plain(part, new_ids)
+        plain = _read_plain(part, new_ids, notes)
         if plain is not None:
             transactions += plain.transactions
             quotes += plain.quotes
@@ -364,7 +370,7 @@ def check_ordered_batch(field: str, count: int, size_bytes: int) -> None:
 
 
 def _read_plain(
-    texts: list[msgspec.Raw], new_ids: Callable[[int], list[bytes]]
+    texts: list[msgspec.Raw], new_ids: Callable[[int], list[bytes]], notes: _Notes
 ) -> _PlainSlice | None:
     """Decode a slice on the fast path. Return None if any transaction does not qualify."""
     text = b"[" + b",".join(texts) + b"]"
@@ -374,19 +380,34 @@ def _read_plain(
         items = _PLAIN_DECODER.decode(text)
     except DECODE_ERRORS:
         return None
-    plain = _encode_plain(items, new_ids)
-    if plain is not None and may_change(text) and have_floats(plain.transactions):
-        return plain if are_exact(text) else None
+    ids = _ids_of(items)
+    keyed = [(position, new) for position, new in enumerate(items) if new.key is not UNSET]
+    for position, new in keyed:
+        if not new.key or new.id:  # `_id_from_key` checks these cases
+            return None
+        ids[position] = id_of_reference(new.user_id, new.key)
+    plain = _encode_plain(items, ids, new_ids)
+    if plain is None:
+        return None
+    if may_change(text) and have_floats(plain.transactions) and not are_exact(text):
+        return None
+    notes.keyed_ids.update(ids[position] for position, _ in keyed)
     return plain
 
 
-def _encode_plain(items: list[_Plain], new_ids: Callable[[int], list[bytes]]) -> _PlainSlice | None:
+def _ids_of(items: Sequence[_Plain]) -> list[bytes]:
+    """Return the id of each transaction, or no bytes if it has none."""
+    return [new.id.bytes if new.id else b"" for new in items]
+
+
+def _encode_plain(
+    items: Sequence[_Plain], ids: list[bytes], new_ids: Callable[[int], list[bytes]]
+) -> _PlainSlice | None:
     """Encode transactions on the fast path. Return None if any needs full validation."""
     if not RESERVED_KINDS.isdisjoint([new.kind for new in items]):
         return None
     if not are_valid_names([new.user_id for new in items]):
         return None
-    ids = [new.id.bytes if new.id else b"" for new in items]
     missing = ids.count(b"")
     if missing:
         made = iter(new_ids(missing))

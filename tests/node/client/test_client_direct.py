@@ -279,6 +279,7 @@ FORK = """
 import ctypes, warnings
 warnings.simplefilter("ignore", DeprecationWarning)
 group = ledger.atomic()
+ledger._thread._wait_until_idle()  # as under uWSGI, because such a fork copies held locks
 if not {fork}():
     try:
         with group:

@@ -1,5 +1,6 @@
 """The client connects only to the addresses that a lookup of its own call has returned."""
 
+import asyncio
 import socket
 import threading
 from contextlib import aclosing
@@ -7,10 +8,11 @@ from contextlib import aclosing
 import pytest
 
 from bitnexus import Ledger, LedgerClient, UnavailableError
-from bitnexus.node.client import retrying
+from bitnexus.node.client import lookups, retrying
 from bitnexus.node.client.http import ConnectError, HttpClient
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
+from tests.support.waiting import until
 
 DEADLINE_S = 60
 RECORD = {"user_id": "ada", "kind": "payment", "payload": 1}
@@ -64,6 +66,10 @@ def test_a_call_fails_over_if_a_lookup_fails(url, dns, monkeypatch):
         assert 1 == ledger.record_transaction(**RECORD).index
 
 
+def has_answer(lookups):
+    return any(lookup.is_done() for lookup in lookups)
+
+
 async def first_event(client):
     async with aclosing(client.events(0)) as blocks:
         await anext(blocks)
@@ -85,6 +91,7 @@ async def test_a_slow_lookup_continues_across_attempts(url, dns, monkeypatch, ki
     async def resume_and_retry(attempts, failure):
         dns.outage = "fails"
         dns.resumed.set()
+        await until(lambda: all(map(has_answer, attempts.lookups.values())))
         monkeypatch.setattr(retrying, "_CONNECT_TIMEOUT_S", DEADLINE_S)
         await prepare_retry(attempts, failure)
 
@@ -102,3 +109,32 @@ async def test_a_timeout_names_the_hanging_lookup(dns):
     async with aclosing(HttpClient(token=None, tls=None, keep_s=60)) as client:
         with pytest.raises(ConnectError, match="no DNS answer within"):
             await client.request("GET", "http://a.test", "/", parameters={}, connect_s=0.01)
+
+
+@pytest.mark.asyncio
+async def test_concurrent_connections_share_a_hanging_lookup(dns, monkeypatch):
+    monkeypatch.setattr(lookups, "SHARED_S", DEADLINE_S)
+    dns.outage = "hangs"
+    async with aclosing(HttpClient(token=None, tls=None, keep_s=60)) as client:
+        options = {"parameters": {}, "connect_s": 0.01}
+        requests = [client.request("GET", "http://a.test", "/", **options) for _ in range(50)]
+        await asyncio.gather(*requests, return_exceptions=True)
+    await until(lambda: dns.lookups)
+    assert dns.lookups == 1
+
+
+@pytest.mark.asyncio
+async def test_a_retry_does_not_wait_for_a_stuck_lookup(url, dns, monkeypatch):
+    prepare_retry = retrying.Attempts.prepare_retry
+
+    async def end_outage_and_retry(attempts, failure):
+        await until(lambda: dns.lookups)
+        dns.outage = None
+        await prepare_retry(attempts, failure)
+
+    monkeypatch.setattr(lookups, "SHARED_S", 0)
+    monkeypatch.setattr(retrying, "_CONNECT_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(retrying.Attempts, "prepare_retry", end_outage_and_retry)
+    dns.outage = "hangs"
+    async with LedgerClient(url) as client:
+        assert (await client.record_transaction(**RECORD)).index == 1
