@@ -4,8 +4,8 @@ One PULL socket receives from all peers. Each peer has two PUSH sockets, one per
 a heartbeat never queues behind blocks. Messages are one-way, and a reply uses the other side's PUSH
 socket. Delivery is at most once and in order within a channel. Messages are lost when a queue is
 full or a connection breaks, which Raft tolerates. ROUTER and DEALER sockets are not used: their
-reply routing would add an unnecessary frame to each message, and a remote peer can crash a ROUTER
-(see `node.api.zmq_port.server`).
+reply routing would add an unnecessary frame to each message, and a remote peer can crash the ROUTER
+of libzmq 4.3.5 by claiming a routing id that libzmq's counter later reaches.
 
 CURVE encryption is always on, with the keys of the members passed to `set_peers`. A message's
 sender is the User-Id that `node.peers.zap` attached to its connection. An unusable peer address is

@@ -33,11 +33,12 @@ from bitnexus.node.system.log import get_logger
 from bitnexus.node.system.printable import printable
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
+    from collections.abc import Awaitable, Callable, Iterator, Mapping
 
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.changes import Membership
     from bitnexus.node.member.replica import Replica
+    from bitnexus.node.runtime.format_switch import NewChain
     from bitnexus.node.runtime.loop import MemberLoop
 
 _IN_PROCESS: Final = "(this process)"
@@ -189,36 +190,43 @@ class Administration:
             result["step_s"] = step_s = await self._confirm_clock()
             return step_s
 
-    async def initialize_chain(self, chain_format: int, recovery_key: bytes | None) -> None:
-        """Switch a chain of format 1 to `chain_format`, and register a key, when this node leads.
+    async def initialize_chain(
+        self,
+        new_chain: NewChain,
+        reported: Callable[[], Mapping[Member, int]],
+        recovery_key: bytes | None,
+    ) -> None:
+        """Switch a new chain to its initial format, and register a key, when this node leads.
 
-        Returns once the chain has been switched and, if a key is given, has any recovery key.
+        Returns once the format is settled and, if a key is given, the chain has any recovery key.
         """
         raft, switch = self._replica.raft, self._replica.format_switch
-
-        def needs_switch() -> bool:
-            return switch.applied_format == 1 and chain_format > 1
-
-        while needs_switch() or (
-            recovery_key is not None
-            and (
-                raft.log.roster.recovery_key is None
-                or raft.log.roster.latest_index > raft.log.commit_index
-            )
+        while new_chain.is_open and switch.applied_format == 1:
+            if self._replica.applied_index > 0:
+                if (wanted := new_chain.initial_format(reported())) == 1:
+                    break
+                if raft.leadership is not None:
+                    with suppress(ChangeError, LedgerError):  # a switch waits for all members
+                        await self._switch(wanted, _REGISTER_TIMEOUT_S)
+                        break
+                await self._wait_for_retry()
+            else:
+                await self._loop.wait_applied(0)
+        new_chain.close()
+        while recovery_key is not None and (
+            raft.log.roster.recovery_key is None
+            or raft.log.roster.latest_index > raft.log.commit_index
         ):
-            if raft.leadership is not None:
-                with suppress(ChangeError, LedgerError):  # a switch waits for all members
-                    if needs_switch():
-                        await self._switch(chain_format, _REGISTER_TIMEOUT_S)
-                    if (
-                        recovery_key is not None
-                        and raft.log.roster.recovery_key is None
-                        and switch.applied_format >= RECOVERY_KEY_FORMAT
-                    ):
-                        await self.set_recovery_key(recovery_key, timeout_s=_REGISTER_TIMEOUT_S)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_REGISTER_RETRY_S):
-                    await self._loop.wait_leader_change()
+            can_register = switch.applied_format >= RECOVERY_KEY_FORMAT
+            if raft.leadership is not None and can_register and not raft.log.roster.recovery_key:
+                with suppress(ChangeError, LedgerError):
+                    await self.set_recovery_key(recovery_key, timeout_s=_REGISTER_TIMEOUT_S)
+            await self._wait_for_retry()
+
+    async def _wait_for_retry(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_REGISTER_RETRY_S):
+                await self._loop.wait_leader_change()
 
     async def _switch(self, chain_format: int, timeout_s: float) -> None:
         try:

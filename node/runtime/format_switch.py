@@ -7,11 +7,13 @@ founders request that switch automatically. Every other switch needs `bitnexus c
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.protocol.outcomes import ChainFormatError
 from bitnexus.node.system.files.staged import write_atomically
+from bitnexus.storage.errors import DamagedBlockError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -23,24 +25,57 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.store import ChainStore
 
 NEW_CHAIN_FILE: Final = "new-chain"
-"""Marks a chain that this node has founded, so that a restart does not cancel its first switch."""
+"""The time of a founder's first start, so that a restart does not cancel the first switch."""
+LATE_FOUNDER_US: Final = 3_600_000_000
+"""A founder that first starts this long after the first block joins an existing chain."""
 RETRY_S: Final = 0.1
 PATIENCE_S: Final = 2.0
 """How long a refused request is repeated, because a member may not have reported yet."""
 
 
-def initial_format(config: NodeConfig, chain: ChainStore, *, is_founder: bool) -> int:
-    """Return the format in which a new chain starts, or 1 for any other chain. Raises OSError.
+class NewChain:
+    """Determines whether this node is founding its chain, and in which format."""
 
-    Call this function before the node's first vote. A founder is a member of the genesis.
-    """
-    wanted = min(config.initial_chain_format, config.max_chain_format)
-    if not is_founder or wanted == 1:
-        return 1
-    marker = config.data_dir / NEW_CHAIN_FILE
-    if chain.hard_state.term == 0 and chain.last_index == 0:
-        write_atomically(marker, "")
-    return wanted if marker.exists() else 1
+    def __init__(self, config: NodeConfig, chain: ChainStore, *, is_founder: bool) -> None:
+        """Call this before the node's first vote. A founder is a member of the genesis.
+
+        Raises OSError.
+        """
+        self._chain = chain
+        self._file = config.data_dir / NEW_CHAIN_FILE
+        self._wanted = min(config.initial_chain_format, config.max_chain_format)
+        is_first_start = chain.hard_state.term == 0 and chain.last_index == 0
+        if is_founder and is_first_start and self._wanted > 1:
+            write_atomically(self._file, f"{time.time_ns() // 1_000}\n")
+        self._started_us: int | None = None
+        with suppress(FileNotFoundError, ValueError):
+            self._started_us = int(self._file.read_bytes())
+
+    @property
+    def is_open(self) -> bool:
+        """True if this node may still have to switch a new chain."""
+        return self._started_us is not None
+
+    def initial_format(self, reported: Mapping[Member, int]) -> int:
+        """Return the newest format that a new chain's members accept, or 1 for any other chain.
+
+        The first block must be applied. `reported` is 0 for a member that has not reported yet.
+        """
+        if self._started_us is None:
+            return 1
+        try:
+            begun_us = self._chain.header(1).header.timestamp_us
+        except DamagedBlockError:
+            return 1
+        if self._started_us - begun_us > LATE_FOUNDER_US:
+            return 1
+        return min([self._wanted, *filter(None, reported.values())])
+
+    def close(self) -> None:
+        """Leave every later switch to `bitnexus cluster upgrade`."""
+        self._started_us = None
+        with suppress(OSError):  # the next start retries
+            self._file.unlink()
 
 
 async def switch_format(

@@ -12,6 +12,7 @@ from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
 from bitnexus.node.api.messages.serializers import cluster_shape
 from bitnexus.node.config import ConfigError, NodeConfig
 from bitnexus.node.protocol.outcomes import ChainFormatError
+from bitnexus.node.runtime import format_switch
 from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.node import Node
 from tests.cluster.member_stage import Load
@@ -106,6 +107,29 @@ async def test_a_new_chain_switches_after_a_restart_once_every_member_runs(tmp_p
         await cluster.nodes["node1"].read_barrier(timeout_s=TIMEOUT_S)
         await cluster.start("node3")
         await until(lambda: 4 == cluster.nodes["node1"].chain_format)
+
+
+async def test_a_new_chain_starts_in_the_newest_format_that_every_member_accepts(tmp_path):
+    async with InProcessCluster(tmp_path, 2, initial_chain_format=4) as cluster:
+        configure(cluster, "node2", max_chain_format=3)
+        configure(cluster, "node2", election_timeout_min_ms=50_000, election_timeout_max_ms=60_000)
+        await cluster.start()
+        await until(lambda: cluster.nodes["node1"].chain_format == 3)
+        await until(lambda: not list(tmp_path.rglob(format_switch.NEW_CHAIN_FILE)))
+
+
+async def test_a_founder_that_never_ran_does_not_switch_an_old_chain(tmp_path, monkeypatch):
+    """Its store is empty as in a new cluster, but the first block is older than its start."""
+    async with InProcessCluster(tmp_path) as cluster:
+        await cluster.start("node1", "node2")
+        await cluster.nodes["node1"].record_transaction(user_id="ada", kind="note", payload=1)
+        monkeypatch.setattr(format_switch, "LATE_FOUNDER_US", 0)
+        configure(cluster, "node3", initial_chain_format=MAX_CHAIN_FORMAT)
+        await cluster.start("node3")
+        with pytest.raises(ChainFormatError, match="must first run `bitnexus cluster upgrade`"):
+            await cluster.nodes["node3"].open_account("ada", currency="EUR", timeout_s=TIMEOUT_S)
+        await until(lambda: not list(tmp_path.rglob(format_switch.NEW_CHAIN_FILE)))
+        assert cluster.nodes["node3"].chain_format == 1
 
 
 @pytest.mark.parametrize("old_format", [1, 2])

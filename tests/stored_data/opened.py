@@ -19,7 +19,8 @@ MAY_CHANGE = (
     r" read_index$",
     r"/members as .* members \d+ (?!(name|public_key|role|peer|http)$)",  # a member's health
     r" response (errors \d+ )?(title|detail)$",  # a problem's texts for people
-    r"^(POST|PATCH) \S+/accounts\S* response ",  # a retry returns the account's current state
+    # A retry returns the account's current state.
+    r"^(POST|PATCH) \S+/accounts\S* response (?!(account|currency|decimals)$)",
 )
 """The places in a response that do not depend on the stored data alone."""
 ADDED_VALUES = r" released \d+ balance$"

@@ -10,7 +10,7 @@ from bitnexus.node.protocol.outcomes import MemberState
 from bitnexus.node.recovery.bootstrap import check_name
 from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.bulk_copy import BulkCopy, is_far_behind
-from bitnexus.node.runtime.format_switch import initial_format
+from bitnexus.node.runtime.format_switch import NewChain
 from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 from bitnexus.node.runtime.promotion_guard import PromotionGuard
 from bitnexus.node.runtime.shared_settings import shared_settings
@@ -46,7 +46,7 @@ class Peers:
         self.own = bootstrap.member(raft.log)
         check_name(config, self.own)
         is_founder = self.own.public_key in {one.public_key for one in bootstrap.genesis.members}
-        self.initial_format = initial_format(config, stores.chain, is_founder=is_founder)
+        self.new_chain = NewChain(config, stores.chain, is_founder=is_founder)
         self.key_guard = KeyReuseGuard(
             config, term=stores.chain.hard_state.term, name_of=self._name_of, on_refused=node.fail
         )
