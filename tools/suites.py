@@ -31,6 +31,7 @@ SUITES: Final = {
     **dict.fromkeys(SEARCHES, BACKGROUND),
     "tests/tools": BACKGROUND,
     "tests/storage": BACKGROUND,
+    "tests/node/recovery/disk_faults": BACKGROUND,
     "tests/control/test_raftos_simulated.py": BACKGROUND,
     "tests/test_house.py": BACKGROUND,
     "tests/cluster/bench": BACKGROUND,

@@ -77,6 +77,9 @@ def no_dedup():
         def prefetch(self, _blocks):
             pass
 
+        def open_holds(self, **_):
+            return []
+
     make = replica.Replica.__init__
 
     def init(self, **arguments):
@@ -128,8 +131,14 @@ def sync_off():
 
 
 def meta_sync_off():
-    """LMDB syncs a transaction's pages, but not the meta page that commits them."""
+    """LMDB syncs a transaction's pages, but not the meta page that commits them.
+
+    A start would repeat the lost write, so the defect disables that too.
+    """
+    from bitnexus.storage.chain import store  # noqa: PLC0415 - a node's own modules load under its own clock
+
     _replace(lmdb, "open", partial(lmdb.open, metasync=False))
+    _replace(store, "find_unfinished_write", lambda *_: None)
 
 
 def failed_sync_ignored():

@@ -36,7 +36,7 @@ SIMULATED = {
 }
 REAL = {
     "A node never syncs": "sync-off",
-    "A node does not sync LMDB's meta page": "meta-sync-off",
+    "A node neither syncs nor recovers LMDB's meta page": "meta-sync-off",
     "A node ignores a failed sync": "failed-sync-ignored",
     "A cut-off leader serves unconfirmed balances": "stale-leader",
 }

@@ -16,6 +16,8 @@ from tests.node.recovery.disk_faults.file_trials import file_trials
 from tests.node.recovery.disk_faults.index_trials import DateTrial, IndexTrial, SavedBooks
 from tests.node.recovery.disk_faults.search import TRIALS_DIRECTORY, search
 
+pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+
 ROOT_OFFSET = 128
 """The place of the main database's root in a meta page."""
 
