@@ -132,7 +132,7 @@ def test_both_checkers_name_the_users():
 @pytest.mark.parametrize(
     "raw",
     [
-        *(msgspec.msgpack.encode([b"i" * 16, "u", kind, 1]) for kind in RESERVED_KINDS),
+        *(msgspec.msgpack.encode([b"i" * 16, "u", kind, 1]) for kind in sorted(RESERVED_KINDS)),
         msgspec.msgpack.encode([b"i" * 16, "u" * (MAX_USER_ID_BYTES + 1), "k", 1]),
         msgspec.msgpack.encode([b"i" * 16, "u", "k" * (MAX_KIND_BYTES + 1), 1]),
         msgspec.msgpack.encode([b"i" * 16, "", "k", 1]),

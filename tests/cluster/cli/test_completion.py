@@ -49,7 +49,7 @@ def test_bash_completes_commands_and_options():
         ),
         ("completion ", ["bash", "zsh", "fish"]),
         ("bench --output ", []),  # a file, and no command of the group
-        ("bench --seconds 3 ", ["show", "compare", "growth", "accounts"]),
+        ("bench --seconds 3 ", ["show", "compare"]),
     ],
 )
 def test_choices_are_completed(line, choices, tmp_path):

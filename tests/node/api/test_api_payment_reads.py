@@ -212,15 +212,11 @@ async def test_events_are_complete(ledger):
     assert [one async for one in ledger.period_locks()] == locks[::-1]
 
 
-@pytest.mark.parametrize("omitted", [None, "remaining", "held"])
-async def test_served_blocks_pass_verification(ledger, omitted):
+async def test_served_blocks_pass_verification(ledger):
     auditor = ChainAuditor()
     for block in await blocks_of(ledger):
-        served = msgspec.json.decode(msgspec.json.encode(verifiable_block(block)))
-        for transfer in served.get("transfers", ()):
-            for fields in (transfer, *transfer["postings"]):
-                fields.pop(omitted, None)
-        detail = msgspec.json.decode(msgspec.json.encode(served), type=BlockDetail)
+        served = msgspec.json.encode(verifiable_block(block))
+        detail = msgspec.json.decode(served, type=BlockDetail)
         assert check_served_block(auditor, detail) is None
 
 

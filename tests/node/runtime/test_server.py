@@ -356,7 +356,7 @@ async def test_blocks_are_not_read_for_callers_who_gave_up(node, monkeypatch):
     (asked,) = node._parts.core.replica.pump().recorded
     node._parts.core.replica.expire(gave_up)
     loop = node._parts.core.loop
-    assert (None, {}) == loop._reads._read_block(loop._loop, receipt.index, [asked])
+    assert (None, {}) == loop._reads._read_block(receipt.index, [asked])
     assert [] == read
 
 
