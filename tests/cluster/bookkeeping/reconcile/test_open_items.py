@@ -462,14 +462,11 @@ def test_the_variants_of_a_csv_file_decide_alike(bank, undecided):
     assert report == bank.report(f"{MARCH} --decisions {bank.runs}.csv")
 
 
-def test_a_file_in_a_code_page_needs_notes_in_ascii(bank, undecided):
-    command = f"{MARCH} --decisions decided.csv"
-    rows = f"key,decision,memo\n{undecided['-4.00']},explain NOTE,Müller\n"
-    Path("decided.csv").write_text(rows.replace("NOTE", "disputed"), "cp1252")
-    assert "disputed" in str(bank.report(command, DIFFERS))
-
-    Path("decided.csv").write_text(rows.replace("NOTE", "Gebühr"), "cp1252")
-    assert "Save the file as .xlsx or as UTF-8" in bank.run(command, ExitCode.INPUT).error
+def test_a_file_in_a_code_page_is_refused(bank, undecided):
+    rows = f"key,decision,memo\n{undecided['-4.00']},explain disputed,Müller\n"
+    Path("decided.csv").write_text(rows, "cp1252")
+    error = bank.run(f"{MARCH} --decisions decided.csv", ExitCode.INPUT).error
+    assert "line 2: byte 0xfc is not UTF-8 text. Save the file as .xlsx or as UTF-8" in error
 
 
 def test_an_invalid_decision_names_its_row(bank, undecided):
