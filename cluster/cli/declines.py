@@ -51,7 +51,7 @@ def decline_message(
 
 
 def _transfer_text(transfer: Transfer) -> str:
-    remaining = [one for one in transfer.remaining or () if one.amount > 0]
+    remaining = [one for one in transfer.remaining if one.amount > 0]
     amounts = ", ".join(f"{one.amount:f} {one.currency} to {one.account!r}" for one in remaining)
     return f"{transfer.status}, with {amounts} remaining" if amounts else transfer.status
 

@@ -73,7 +73,7 @@ class History:
         if (entry.memo or "").startswith(OPENING_MEMO):
             transfer = await ledger.get_transfer(entry.transfer or "")
             self.marks.add(mark_of(transfer))
-            remaining = transfer.remaining or ()
+            remaining = transfer.remaining
             amount = next((one.amount for one in remaining if one.account == name), entry.amount)
             self.openings[entry.date] = EXACT.add(self.openings[entry.date], amount)
             self.source = entry.counterparties[0]

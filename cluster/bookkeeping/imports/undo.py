@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.bookkeeping.imports.balances import Period
     from bitnexus.cluster.bookkeeping.imports.transfers import Row
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Posting, Transfer
+    from bitnexus.node.protocol.account_types import Transfer
 
 _PASSES: Final = 3
 """How often a reversal is tried against the floors. Other reversals can provide its funds."""
@@ -54,14 +54,9 @@ class Target(NamedTuple):
     line: int | None
     transfer: Transfer
 
-    @property
-    def remaining(self) -> list[Posting]:
-        """The amounts that a reversal returns. A 0.3 node reverses only whole transfers."""
-        return self.transfer.remaining or self.transfer.postings
-
     def change(self, account: str) -> Decimal:
         """Return what the transfer added to an account, less its partial reversals."""
-        return exact_sum(one.amount for one in self.remaining if one.account == account)
+        return exact_sum(one.amount for one in self.transfer.remaining if one.account == account)
 
 
 @dataclass(slots=True)

@@ -73,7 +73,7 @@ class _Undo:
         self._changes: defaultdict[str, Decimal] = defaultdict(Decimal)
         """The sum that the transfers added to each account."""
         for target in imported.targets:
-            for one in target.remaining:
+            for one in target.transfer.remaining:
                 self._changes[one.account] = EXACT.add(self._changes[one.account], one.amount)
 
     async def preview(self, ledger: LedgerClient, keys: set[str]) -> None:
@@ -182,6 +182,6 @@ class _Undo:
 
 def _described(target: Target) -> str:
     transfer = target.transfer
-    postings = ", ".join(f"{one.account} {one.amount:+f}" for one in target.remaining)
+    postings = ", ".join(f"{one.account} {one.amount:+f}" for one in target.transfer.remaining)
     details = " | ".join(filter(None, (transfer.date, postings, (transfer.memo or "")[:60])))
     return f"{'the opening balance' if target.line is None else f'row {target.line}'} ({details})"

@@ -777,7 +777,7 @@ export interface Transfer {
   /** The held amounts that became available again */
   released?: Posting[];
   /** Net, per account */
-  remaining?: Posting[];
+  remaining: Posting[];
   original_after?: OriginalState;
   requested?: Requested;
   group?: GroupPlace;
