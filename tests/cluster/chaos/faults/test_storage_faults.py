@@ -237,16 +237,17 @@ def test_records_survive_storage_faults_of_the_fixture(disk, ledger_cluster, nem
 
 
 def test_overlapping_faults_of_a_scenario_keep_their_effects(disk, tmp_path):
+    """A complete check needs a write before the faults, because a restart can outlast the run."""
     faults = [
         FaultSpec(kind=kind, at_s=at_s, for_s=for_s)
-        for kind, at_s in ((FaultKind.FAILED_SYNC, 0.0), (FaultKind.POWER_CUT, 1.0))
+        for kind, at_s in ((FaultKind.FAILED_SYNC, 1.0), (FaultKind.POWER_CUT, 2.0))
         for for_s in (0.1, 0.9)
     ]
     scenario = Scenario(
         name="overlap",
         story="Two syncs fail, and the power is cut twice.",
         nodes=1,
-        duration_s=3,
+        duration_s=4,
         quiet_s=1,
         postgres=False,
         workload=[Workload(kind="registers", clients=1)],
@@ -256,7 +257,7 @@ def test_overlapping_faults_of_a_scenario_keep_their_effects(disk, tmp_path):
     asyncio.run(run.execute())
     verdict, lines = judge(HistoryReader(run.history)), list(HistoryReader(run.history))
 
-    assert (True, True) == (verdict.is_sound, verdict.is_complete), verdict.sentence
+    assert (True, True) == (verdict.is_sound, verdict.is_complete), verdict.notes
     assert "Input/output error" in (tmp_path / "out/data/node1.log").read_text()
     recorded = [one for one in lines if isinstance(one, FaultRecord) and any(one.effect.values())]
     assert sorted(one.kind for one in recorded) == sorted(fault.kind for fault in faults)
