@@ -19,6 +19,7 @@ from bitnexus.cluster.kubernetes.messages import (
     Trust,
 )
 from bitnexus.cluster.output import print_note
+from bitnexus.consensus.membership.history import RECOVERY_KEY_FORMAT
 from bitnexus.consensus.membership.members import genesis_block, load_genesis
 from bitnexus.node.config import GENESIS_FILE
 
@@ -246,8 +247,14 @@ def _check_members(status: dict[str, Any], pods: Sequence[PodState]) -> None:
 
 
 def _check_recovery_key(kubectl: Kubectl, status: dict[str, Any]) -> None:
-    """Raise CommandError if the chain has another recovery key than the chart's values."""
+    """Raise CommandError if the chain cannot have the recovery key of the chart's values."""
     configured = kubectl.values().get("settings", {}).get("initial_recovery_key")
+    if configured and status["chain_format"] < RECOVERY_KEY_FORMAT:
+        raise CommandError(
+            "every pod is up to date, but the chain's format cannot register `recoveryPublicKey`. "
+            "Run `bitnexus cluster upgrade` (docs/operate/upgrading.md#switch-the-chain-format)",
+            ExitCode.CONFIG,
+        )
     if (registered := status["recovery_key"]) and configured not in {None, registered}:
         raise CommandError(
             f"every pod is up to date, but `recoveryPublicKey` is {configured}, and a restore "

@@ -213,6 +213,8 @@ class Administration:
             else:
                 await self._loop.wait_applied(0)
         new_chain.close()
+        if recovery_key is not None and switch.applied_format < RECOVERY_KEY_FORMAT:
+            _log.warning("recovery_key_not_registered", advice="run `bitnexus cluster upgrade`")
         while recovery_key is not None and (
             raft.log.roster.recovery_key is None
             or raft.log.roster.latest_index > raft.log.commit_index

@@ -14,7 +14,8 @@ from bitnexus.cluster.kubernetes.operations import roll
 class FakeKubectl:
     """Three outdated pods, of which `a` leads."""
 
-    def __init__(self, *, unready="", fails_again="", status_code=0, key="old"):
+    def __init__(self, *, unready="", fails_again="", status_code=0, key="old", chain_format=4):
+        self._chain_format = chain_format
         self._key = key
         self.evicted, self._fails_again, self._status_code = "", fails_again, status_code
         self._pods = {
@@ -38,6 +39,7 @@ class FakeKubectl:
         assert (True, "secret") == ("--strict" in command, stdin)
         status = {
             "leader": "a",
+            "chain_format": self._chain_format,
             "recovery_key": "old",
             "nodes": [{"name": name} for name in self._pods],
         }
@@ -64,6 +66,7 @@ def test_unready_pod_is_first_and_the_leader_is_last(unready, order):
         ({"status_code": 15}, "", 15),
         ({"status_code": 28}, "", 28),
         ({"key": "new"}, "bca", 3),
+        ({"key": "old", "chain_format": 1}, "bca", 3),
     ],
 )
 def test_roll_stops_at_an_unready_voter_and_reports_an_ignored_recovery_key(
