@@ -32,7 +32,7 @@ class Marker(msgspec.Struct, frozen=True):
 
 
 class _File(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Version 0.7 halts for `copies`, so an active node lists them in `active_copies` instead."""
+    """The stored form. An active node lists its copies in `active_copies`, and not in `copies`."""
 
     index: int
     copies: tuple[str, ...]

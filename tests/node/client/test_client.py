@@ -134,7 +134,7 @@ def test_bad_urls_are_refused_at_once(urls):
 
 
 def test_a_tcp_url_gets_an_error_that_names_http():
-    with pytest.raises(UsageError, match="Use the node's HTTP or HTTPS URL"):
+    with pytest.raises(UsageError, match="Use an HTTP or HTTPS URL and a token"):
         LedgerClient(["http://127.0.0.1:1", "tcp://127.0.0.1:1?key=ab"])
 
 
