@@ -48,21 +48,19 @@ export function verdictOf({ cluster, updatedAt, isUnreachable }) {
     return { tone: "bad", text: `${name} is unreachable${since && ` (last response ${since} ago)`}` };
   }
   if (cluster === null) return { tone: "idle", text: "Connecting…" };
-  if (cluster.verdict) return { tone: TONES.get(cluster.verdict.state) ?? "warn", text: cluster.verdict.text };
-  if (cluster.leader === null) return { tone: "bad", text: "No known leader" };
-  return { tone: cluster.alarms.length ? "warn" : "idle", text: `${cluster.leader} is the leader` };
+  return { tone: TONES.get(cluster.verdict.state) ?? "warn", text: cluster.verdict.text };
 }
 
 /** Return a sentence that states whether this node can record transactions. */
 export function recordingOf({ cluster, isUnreachable }) {
   if (isUnreachable || cluster === null) return "Nothing can be recorded through this node.";
-  if (cluster.leader === null || cluster.verdict?.state === "down") return "Recording has stopped at this node.";
-  return cluster.verdict?.state === "degraded" ? "Recording still works." : "Recording works.";
+  if (cluster.leader === null || cluster.verdict.state === "down") return "Recording has stopped at this node.";
+  return cluster.verdict.state === "degraded" ? "Recording still works." : "Recording works.";
 }
 
 /** True if this node's data may be stale: it is unreachable, or has no quorum or no leader. */
 export const mayBeStale = (clusterState = state) =>
-  clusterState.isUnreachable || (clusterState.cluster !== null && (clusterState.cluster.leader === null || clusterState.cluster.verdict?.state === "down"));
+  clusterState.isUnreachable || (clusterState.cluster !== null && (clusterState.cluster.leader === null || clusterState.cluster.verdict.state === "down"));
 
 /** Return the name of the current member with this public key, or null. */
 export const nameOf = (cluster, key) => cluster?.members.find((member) => member.public_key === key)?.name ?? null;
