@@ -24,7 +24,11 @@ GenesisOption = Annotated[
 ]
 ClusterIdOption = Annotated[
     str | None,
-    typer.Option(metavar="HEX", help="The expected cluster id, from `bitnexus status --json`."),
+    typer.Option(
+        metavar="HEX",
+        help="The expected cluster id, from `bitnexus status --json`. (default: "
+        "BITNEXUS_CLUSTER_ID)",
+    ),
 ]
 
 
@@ -36,11 +40,7 @@ class TrustOptions:
     cluster_id: ClusterIdOption = None
     majority: Annotated[
         bool,
-        typer.Option(
-            "--majority",
-            help="Require the signatures of a majority of the voters. Needs --cluster-id, "
-            "--genesis or BITNEXUS_CLUSTER_ID.",
-        ),
+        typer.Option("--majority", help="Require the signatures of a majority of the voters."),
     ] = False
     policy: Annotated[
         Path | None,
@@ -57,12 +57,13 @@ class TrustOptions:
     def read(self, *, needed_by: str | None = None) -> tuple[bytes | None, Policy | None]:
         """Return the expected cluster id and the policy, if specified. Raises CommandError.
 
-        `needed_by` names an option that requires a cluster id, as --majority does.
+        `needed_by` names a command that requires a cluster id, as --majority does.
         """
-        known = known_cluster(self.genesis, self.cluster_id)
-        needed_by = "--majority" if self.majority else needed_by
-        if needed_by is not None and known is None and self.policy is None:
-            known = _pinned_cluster(needed_by)
+        if self.policy is None:
+            needed_by = "--majority" if self.majority else needed_by
+            known = known_cluster(self.genesis, self.cluster_id, needed_by=needed_by)
+        else:
+            known = _given_cluster(self.genesis, self.cluster_id)
         if not self.majority and self.policy is None:
             if self.accept_recovery:
                 raise CommandError("--accept-recovery needs --majority or --policy", ExitCode.USAGE)
@@ -89,7 +90,24 @@ class TrustOptions:
             return Policy.from_json(text)
 
 
-def known_cluster(genesis: Path | None, cluster_id: str | None) -> bytes | None:
+def known_cluster(
+    genesis: Path | None, cluster_id: str | None, *, needed_by: str | None = None
+) -> bytes | None:
+    """Return the cluster id from the options, or else from the environment. Raises CommandError.
+
+    `needed_by` names the command or the option that cannot work without a cluster id.
+    """
+    if (given := _given_cluster(genesis, cluster_id)) is not None:
+        return given
+    if (pinned := pinned_cluster_id()) is not None:
+        return _parse_cluster_id(pinned, CLUSTER_ID_VARIABLE)
+    if needed_by is not None:
+        detail = f"{needed_by} needs --cluster-id or --genesis, or {CLUSTER_ID_VARIABLE}"
+        raise CommandError(f"{detail}, to identify the trusted cluster", ExitCode.USAGE)
+    return None
+
+
+def _given_cluster(genesis: Path | None, cluster_id: str | None) -> bytes | None:
     """Return the cluster id from `--genesis` or `--cluster-id`, or None. Raises CommandError."""
     from bitnexus.consensus.membership.members import genesis_block
 
@@ -98,14 +116,6 @@ def known_cluster(genesis: Path | None, cluster_id: str | None) -> bytes | None:
     if genesis is not None:
         return genesis_block(read_genesis(genesis)).hash
     return None if cluster_id is None else _parse_cluster_id(cluster_id, "--cluster-id")
-
-
-def _pinned_cluster(option: str) -> bytes:
-    """Return the cluster id in the environment, which `option` requires. Raises CommandError."""
-    if (pinned := pinned_cluster_id()) is None:
-        detail = f"{option} needs --cluster-id or --genesis, or {CLUSTER_ID_VARIABLE}"
-        raise CommandError(f"{detail}, to identify the trusted cluster", ExitCode.USAGE)
-    return _parse_cluster_id(pinned, CLUSTER_ID_VARIABLE)
 
 
 def _parse_cluster_id(text: str, source: str) -> bytes:

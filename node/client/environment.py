@@ -26,11 +26,6 @@ def environment_urls() -> list[str]:
     return split_urls(os.environ.get(NODES_VARIABLE, ""))
 
 
-def environment_cluster_id(urls: Iterable[str]) -> str | None:
-    """Return BITNEXUS_CLUSTER_ID, which applies only if one of `urls` is in BITNEXUS_NODES."""
-    return pinned_cluster_id() if _is_listed(urls) else None
-
-
 def environment_incarnation(urls: Iterable[str]) -> str | None:
     """Return BITNEXUS_INCARNATION, unless BITNEXUS_NODES is set and lists none of `urls`."""
     if environment_urls() and not _is_listed(urls):
@@ -41,6 +36,12 @@ def environment_incarnation(urls: Iterable[str]) -> str | None:
 def pinned_cluster_id() -> str | None:
     """Return BITNEXUS_CLUSTER_ID, or None if it is unset or empty."""
     return os.environ.get(CLUSTER_ID_VARIABLE, "").strip() or None
+
+
+def clear_pins() -> None:
+    """Unset the pinned ids, for a command that starts a cluster and uses only that cluster."""
+    for name in (CLUSTER_ID_VARIABLE, INCARNATION_VARIABLE):
+        os.environ.pop(name, None)
 
 
 def environment_token() -> str | None:

@@ -164,6 +164,9 @@ def check_anchor(
     if not isinstance(policy, Policy | None):
         raise TypeError(f"`policy` must be a Policy, not {policy!r:.80}")
     named = from_hex("cluster_id", proof.cluster_id, HASH_BYTES)
+    if cluster_id is None and policy is None:
+        detail = "because anyone can make a valid proof in another cluster"
+        raise ValueError(f"a verifier needs `cluster_id` or `policy`, {detail}")
     try:
         trusted = {
             to_hash(one) for one in (cluster_id, policy and policy.cluster_id) if one is not None

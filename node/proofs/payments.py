@@ -51,9 +51,8 @@ def verify_payment(
 ) -> ProvedDecision:
     """Verify that a transfer or a capture credited `account` with exactly this net amount.
 
-    `cluster_id` or `policy` is required, because anyone can make a valid proof in a cluster of
-    their own. The proof cannot show a later reversal. Store the result's `id`, so that the same
-    payment is not accepted twice.
+    `cluster_id` and `policy` work as in `verify_proof`. The proof cannot show a later reversal.
+    Store the result's `id`, so that the same payment is not accepted twice.
 
     For a capture, pass the proof of its hold as `hold`. That proof shows the payee, and the
     reference that the capture inherits. Other payments do not use `hold`.
@@ -67,8 +66,6 @@ def verify_payment(
     if expected <= 0:
         raise InvalidTransactionError("amount", "must be positive")
     check_currency(currency)
-    if cluster_id is None and policy is None:
-        raise ValueError("verify_payment needs `cluster_id` or `policy`")
     stated = format_of(raw)
     if stated in STATEMENT_FORMATS:
         raise PaymentError("format", "this is a balance or a statement. Use the transfer's proof")

@@ -95,10 +95,9 @@ def verify_proof(
 ) -> ProvedTransaction:
     """Verify the proof of an accepted record. Raises ProofError for the first invalid part.
 
-    Without `cluster_id`, the proof is verified against the cluster id that it contains. This shows
-    only that the proof is self-consistent, so the caller must then compare the result's
-    `cluster_id` with a trusted id. A `policy` contains the cluster id, and PolicyError is raised
-    unless enough members signed the head. Without a policy, one current or former member suffices.
+    `cluster_id` or `policy` is required, because anyone can make a valid proof in another cluster.
+    A `policy` contains the cluster id, and PolicyError is raised unless enough members signed the
+    head. Without a policy, one current or former member suffices.
     PolicyError is also raised unless each client's public key in `signed_by` signed the request.
     """
     stated = format_of(raw)

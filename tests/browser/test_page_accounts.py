@@ -9,12 +9,12 @@ from uuid import UUID
 import pytest
 from playwright.sync_api import expect
 
-from bitnexus import verify_decision
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.protocol.input.operations import simple_postings, transfer_operation
 from tests.browser.books_page import MARKUP, PHONE, books, search, url_of, visit
 from tests.browser.proof_cases import encode
 from tests.storage.bank import ANN, BEN, EVE, signed
+from tests.support.own_cluster import verify_decision
 
 __all__ = ["books"]
 

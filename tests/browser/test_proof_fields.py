@@ -11,7 +11,7 @@ from itertools import product
 
 import pytest
 
-from bitnexus import ProofError, verify_decision, verify_proof, verify_statement
+from bitnexus import ProofError
 from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.proofs.decisions import OUTCOMES
 from tests.browser.account_cases import GOLDEN
@@ -21,6 +21,7 @@ from tests.browser.verifiers import in_node
 from tests.node.proofs.bank import lines, time_of
 from tests.node.proofs.policy_cases import policy_cases
 from tests.node.proofs.tampering import BANK, edited, field_edits, repeated_keys
+from tests.support.own_cluster import verify_decision, verify_proof, verify_statement
 
 PERIOD = {"from_us", "to_us", "balance_only", "from_date", "to_date"}
 PAYMENTS = json.loads((VECTORS / "payments.json").read_text(encoding="utf-8"))

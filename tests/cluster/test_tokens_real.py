@@ -11,6 +11,7 @@ import pytest
 from bitnexus.cluster.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.support.node_process import NodeProcess
+from tests.support.own_cluster import trusting
 from tests.support.secured_cluster import SecuredCluster, command, free_address
 
 SUBMIT = "submit --user ada --kind k --payload 1 --timeout 60"
@@ -102,7 +103,8 @@ def test_token_records_count_as_internal_and_their_export_can_be_imported():
     assert "token" in kinds
     command("backup --data-dir shop/node1 --repository repository")
     node = f"--node {environ['BITNEXUS_NODES']}"
-    for source in ("--export all.jsonl", "--data-dir shop/node1", "--repository repository", node):
+    exported = f"--export all.jsonl {trusting('all.jsonl.proof')}"
+    for source in (exported, "--data-dir shop/node1", "--repository repository", node):
         assert "2 user transactions, 3 internal" in command(f"verify {source}").stdout
     command("submit --file all.jsonl")
 

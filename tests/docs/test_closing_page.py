@@ -24,6 +24,7 @@ from tests.node.books_thread import _serve
 from tests.node.cli_stage import run as run_command
 from tests.programs import require_program
 from tests.support.manual import DOCS, code_blocks, examples, text_of, write_files
+from tests.support.own_cluster import trusting
 
 _REPORTS, CLOSING = text_of("books/reports.md").split("\n## Close a month\n")
 AUDIT = text_of("examples/year-end.md")
@@ -110,7 +111,8 @@ def test_repeating_the_short_proof_finds_the_changes_that_an_adjustment_masks(ru
     while True:
         year = f"ada --from 2025-01-01 --to 2025-12-31 --short --at-index {index}"
         run(f"bitnexus statement {year} --proof {index}.jsonl")
-        proved = json.loads(run(f"bitnexus proof verify {index}.jsonl --json"))
+        trust = trusting(f"{index}.jsonl")
+        proved = json.loads(run(f"bitnexus proof verify {index}.jsonl {trust} --json"))
         balances.append(proved["closing_balance"])
         if (warning := proved["warnings"].get("changed_after_lock")) is None:
             break

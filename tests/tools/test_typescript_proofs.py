@@ -6,7 +6,7 @@ import re
 import pytest
 import pytest_asyncio
 
-from bitnexus import Policy, ProofError, verify_payment, verify_statement
+from bitnexus import Policy, ProofError, verify_payment
 from tests.node.books_stage import served_books
 from tests.node.payment_books import misdated_days
 from tests.node.proofs.capture_cases import CAPTURES, generated_claims
@@ -17,6 +17,7 @@ from tests.node.proofs.witness_cases import witness_cases
 from tests.programs import require_npm_packages
 from tests.storage.bank import ANN, EVE
 from tests.support.manual import examples
+from tests.support.own_cluster import verify_statement
 from tests.tools.typescript_package import built, run, thorough
 
 __all__ = ["built"]

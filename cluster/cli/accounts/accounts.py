@@ -373,9 +373,11 @@ def balance(
             out.write(proved.document)
             return proved
 
-        save_proof(fetch, proof, nodes)
+        save_proof(fetch, proof, nodes, known)
         if by == "time" and past.at_index is None:
-            nodes.call(lambda ledger: compare_with_dates(ledger, account, None, past.at))
+            nodes.call(
+                lambda ledger: compare_with_dates(ledger, account, None, past.at), trusted=known
+            )
         return
     found = nodes.call(lambda ledger: past.account(ledger, account))
     print_result(found, _balance_text(found), as_json=nodes.as_json)
@@ -397,18 +399,19 @@ def save_proof(
     fetch: Callable[[LedgerClient, BinaryIO, OnEntry], Coroutine[None, None, ProvedStatement]],
     file: Path,
     nodes: ClientOptions,
+    known: bytes | None,
 ) -> None:
     """Stream the proof of a statement or a balance to a new file, and print what it proves."""
 
     def save(on_entry: OnEntry) -> ProvedStatement:
         with naming(file, code=ExitCode.FAILED), open_scratch_file() as unverified:
-            proved = nodes.call(lambda ledger: fetch(ledger, unverified, on_entry))
+            proved = nodes.call(lambda ledger: fetch(ledger, unverified, on_entry), trusted=known)
             unverified.seek(0)
             with new_file(file) as out:
                 out.writelines(unverified)
         return proved
 
-    report_statement(save, is_known=True, as_json=nodes.as_json)
+    report_statement(save, is_known=known is not None, as_json=nodes.as_json)
     if not nodes.as_json:
         print_line(f"Saved to {file}. `bitnexus proof verify` checks that file offline.")
 

@@ -138,7 +138,7 @@ def statement(
         if of_account is False or wanted.kind or output or wanted.form:
             others = "--records, --kind, --format or --output"
             raise CommandError(f"--proof cannot be combined with {others}", ExitCode.USAGE)
-        save_proof(partial(_prove, name, wanted, (known, policy), short=short), proof, nodes)
+        save_proof(partial(_prove, name, wanted, (known, policy), short=short), proof, nodes, known)
         return
     if wanted.form is not None and nodes.as_json:
         raise CommandError("--format cannot be combined with --json", ExitCode.USAGE)

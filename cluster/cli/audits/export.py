@@ -163,7 +163,8 @@ def export_command(*, options: ExportOptions) -> None:
         {"file": file, "through": through, "lines": lines, "proof": proof, "cluster_records": own},
         f"{output} contains all {what} through block {through}; {written}",
         f"including {counted(own, 'internal transaction')} of the user cluster",
-        f"the proof is in {proof_path(output)}; check it with `bitnexus verify --export {output}`",
+        f"the proof is in {proof_path(output)}; check it with "
+        f"`bitnexus verify --export {output} --cluster-id HEX`",
         as_json=options.as_json,
     )
 

@@ -104,8 +104,7 @@ class PaymentOptions:
         tuple[str, str, str] | None,
         typer.Option(
             metavar="ACCOUNT AMOUNT CURRENCY",
-            help="Require a transfer or a capture that credited exactly this net amount. Needs "
-            "--cluster-id, --genesis, --policy or BITNEXUS_CLUSTER_ID.",
+            help="Require a transfer or a capture that credited exactly this net amount.",
         ),
     ] = None
     reference: Annotated[
@@ -226,7 +225,7 @@ def get(
             detail = f"{error}. Check that {transaction_id!r} is the id, and not a reference"
             raise CommandError(detail, ExitCode.NOT_FOUND) from error
 
-    proved = nodes.call(fetch)
+    proved = nodes.call(fetch, trusted=known)
     if out is not None:
         keep_file(out, proved.document)
     _print_fetched(proved, is_known=known is not None, as_json=nodes.as_json)
@@ -257,13 +256,12 @@ def verify(
 ) -> None:
     """Verify the proof of a transfer, a balance, a statement or a record offline.
 
-    Exits with code 19 if it is invalid, and with code 31 if it proves a decline or a hold, or not
-    the payment in --paid. Without --genesis or --cluster-id, compare the printed cluster id with
-    the expected id yourself.
+    Needs --cluster-id, --genesis, --policy or BITNEXUS_CLUSTER_ID. Exits with code 19 if the proof
+    is invalid, and with code 31 if it proves a decline or a hold, or not the payment in --paid.
     """
     payment.check(allow)
-    known, policy = trust.read(needed_by="--paid" if payment.paid else None)
-    allowed, is_known = allowed_outcomes(allow), known is not None
+    known, policy = trust.read(needed_by="`proof verify`")
+    allowed = allowed_outcomes(allow)
     raw, is_whole = _read_proof(file)
     stated = format_of(raw)
     if advice := _not_a_proof(file, raw, stated):
@@ -280,19 +278,19 @@ def verify(
                         pages, cluster_id=known, policy=policy, on_entry=on_entry
                     )
 
-            report_statement(check, is_known=is_known, as_json=as_json)
+            report_statement(check, is_known=True, as_json=as_json)
         elif stated in DECISION_FORMATS:
             decision = verify_decision(
                 raw, cluster_id=known, policy=policy, allow=OUTCOMES, signed_by=keys
             )
-            report_decision(decision, is_known=is_known, as_json=as_json)
+            report_decision(decision, is_known=True, as_json=as_json)
             require_outcome(decision, allowed)
         else:
             record = verify_proof(raw, cluster_id=known, policy=policy, signed_by=keys)
             if as_json:
                 write_json(dict(_facts(record)))
             else:
-                _show(record, is_known=is_known)
+                _show(record, is_known=True)
     except ProofError as error:
         raise _failure(file, error) from error
 
@@ -422,7 +420,9 @@ def head_get(
     verify`.
     """
     known, policy = trust.read()
-    proved = nodes.call(lambda ledger: latest_head(ledger, cluster_id=known, policy=policy))
+    proved = nodes.call(
+        lambda ledger: latest_head(ledger, cluster_id=known, policy=policy), trusted=known
+    )
     if out is not None:
         keep_file(out, proved.note.encode())
     if nodes.as_json:
@@ -453,7 +453,8 @@ def head_verify(
         note = decode_text(opened.read(MAX_NOTE_BYTES + 1))
     with exit_on(KeptHeadError, code=ExitCode.VERIFY_FAILED, prefix=f"{file}: "):
         kept, latest = nodes.call(
-            lambda ledger: check_kept_head(ledger, note, cluster_id=known, policy=policy)
+            lambda ledger: check_kept_head(ledger, note, cluster_id=known, policy=policy),
+            trusted=known,
         )
     if nodes.as_json:
         write_json({"ok": True, "kept": kept.facts, "latest": latest.facts | trust_fields(latest)})

@@ -111,7 +111,11 @@ def verify_command(  # noqa: PLR0913 - one argument per option
     ] = None,
     cluster_id: Annotated[
         str | None,
-        typer.Option(metavar="HEX", help="The expected cluster id of an export or a repository."),
+        typer.Option(
+            metavar="HEX",
+            help="The expected cluster id of an export or a repository. (default: "
+            "BITNEXUS_CLUSTER_ID)",
+        ),
     ] = None,
     repository: VerifiedRepositoryOption = None,
     backup_of: BackupOfOption = None,
@@ -128,7 +132,7 @@ def verify_command(  # noqa: PLR0913 - one argument per option
             option = "--export" if export_file else "--backup-of" if backup_of else "--repository"
             detail = f"{option} cannot be combined with --data-dir, --node or --postgres"
             raise CommandError(detail, ExitCode.USAGE)
-        known = known_cluster(genesis, cluster_id)
+        known = known_cluster(genesis, cluster_id, needed_by="--export" if export_file else None)
         if export_file is None:
             verdicts = [verify_repository(repository, data_dir=backup_of, cluster_id=known)]
         elif repository is None and backup_of is None:

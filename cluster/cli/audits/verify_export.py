@@ -53,7 +53,7 @@ def verify_export(file: Path, *, cluster_id: bytes | None) -> ExportResult:
                 "For the proof of a statement or a transfer, use `bitnexus proof verify`"
             )
         raise CommandError(detail, ExitCode.INPUT) from error
-    return _verdict(file, proved, is_known=cluster_id is not None)
+    return _verdict(file, proved)
 
 
 def _refused(file: Path, finding: AuditFailure) -> ExportResult:
@@ -61,15 +61,13 @@ def _refused(file: Path, finding: AuditFailure) -> ExportResult:
     return ExportResult(subject="export", where=str(file), through=through, finding=finding)
 
 
-def _verdict(file: Path, proved: ProvedExport, *, is_known: bool) -> ExportResult:
+def _verdict(file: Path, proved: ProvedExport) -> ExportResult:
     last, cluster_id = proved.chain.last, proved.chain.cluster_id.hex()
     note = "its last block is the genesis"
     if proved.signer is not None:
         note = f"signed by {proved.signer.name}"
     elif proved.sealer is not None:
         note = f"its last block is signed by {proved.sealer.name}"
-    if not is_known:
-        note += f"; check the cluster id: {cluster_id}"
     return ExportResult(
         subject="export",
         where=str(file),

@@ -33,6 +33,7 @@ from bitnexus.cluster.cli.node_options import JsonOption
 from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up, exit_on
 from bitnexus.cluster.local.process import raise_file_limit
 from bitnexus.cluster.output import write_json
+from bitnexus.node.client.environment import clear_pins
 
 if TYPE_CHECKING:
     from bitnexus.cluster.bench.figures import Result
@@ -136,6 +137,7 @@ def compare_command(
 
 
 def _measure(plan: Plan) -> Result:
+    clear_pins()
     raise_file_limit()  # nodes inherit the limit, which caps their client connections
     return asyncio.run(measure(plan, report=_report))
 

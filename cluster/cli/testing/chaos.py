@@ -58,6 +58,7 @@ from bitnexus.cluster.files import require_other_file
 from bitnexus.cluster.local.postgres import PostgresMissingError, find_programs
 from bitnexus.cluster.local.process import catch_signals, raise_file_limit
 from bitnexus.cluster.output import print_result, print_table, write_json
+from bitnexus.node.client.environment import clear_pins
 from bitnexus.node.system.files.staged import names_in
 from bitnexus.node.system.standard_streams import discard_closed_output
 
@@ -178,6 +179,8 @@ def run_command(*, options: ChaosOptions) -> None:
     The seed fixes the fault schedule, but the timing of real processes differs between runs. Exit
     codes are the same as for `check`, or 130 after Ctrl-C, 129 after SIGHUP and 143 after SIGTERM.
     """
+    if options.join is None:
+        clear_pins()
     scenario = _scenario(options)
     _raise_limit(scenario)
     network = Network(options.network)

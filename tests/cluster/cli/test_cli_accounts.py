@@ -5,6 +5,7 @@ import pytest
 from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.api.handlers import date_notice
 from tests.cluster.cli.tables import cells
+from tests.support.own_cluster import trusting
 
 
 def test_lists_take_a_pattern(served, command):
@@ -191,7 +192,9 @@ def test_saved_proofs_verify_offline(served, command, tmp_path):
     ):
         file = tmp_path / str(number)
         command(f"{line} {file}", code)
-        assert value == command(f"proof verify {file} --json", code).document[field]
+        assert (
+            value == command(f"proof verify {file} {trusting(file)} --json", code).document[field]
+        )
     command(f"balance {ada} --proof {file}", ExitCode.ALREADY_THERE)
     command(f"statement nobody --proof {file}", ExitCode.NOT_FOUND)
     command(f"statement {ada} --from soon --proof {file}", ExitCode.USAGE)
@@ -206,7 +209,9 @@ def test_proof_of_a_day_has_the_balance_that_the_command_shows(served, command, 
     assert "the balance at the end of 2020-03-31 was 700.00 EUR" in shown
     assert "discloses all transfers of the account" in shown
     command(f"statement {shop} --from 2020-03-01 --to 2020-03-31 --proof {tmp_path}/march")
-    proved = command(f"proof verify {tmp_path}/march --json").document
+    proved = command(
+        f"proof verify {tmp_path}/march {trusting(tmp_path / 'march')} --json"
+    ).document
     assert ["date", "2020-03-31", "700.00"] == [
         proved[one] for one in ("by", "to", "closing_balance")
     ]
@@ -220,7 +225,9 @@ def test_proof_as_of_a_block_ignores_a_later_transfer_of_everything(served, comm
     assert "all (a bound, not the amount that moved)" in command(f"proof {swept}").stdout
     for number, line in enumerate((f"statement {shop} --from 2020-01-01", f"balance {shop}")):
         command(f"{line} --at-index {index} --proof {tmp_path}/{number}")
-        proved = command(f"proof verify {tmp_path}/{number} --json").document
+        proved = command(
+            f"proof verify {tmp_path}/{number} {trusting(tmp_path / str(number))} --json"
+        ).document
         assert ("7.00", index + 1) == (proved["closing_balance"], proved["size"])
 
 

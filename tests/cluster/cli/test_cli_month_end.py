@@ -11,6 +11,7 @@ from bitnexus.cluster.bookkeeping.far_dates import far_date_text
 from bitnexus.cluster.cli.accounts.far_dates import question_dates
 from bitnexus.cluster.errors import CommandError, ExitCode
 from tests.cluster.cli.tables import csv_rows, sheet_rows
+from tests.support.own_cluster import trusting
 
 MARCH = "--from 2020-03-01 --at 2020-03-31"
 
@@ -129,6 +130,7 @@ def test_an_auditors_mistakes_are_explained(served, command, tmp_path):
     assert "no entry is missing from 2020-03-01 to 2020-03-31" in proved
     command(f"{statement} --output {report}")
     command(f"export --node {served.url} --output {export}")
+    trust = trusting(proof)
     proof.write_bytes(proof.read_bytes()[:500])
     export.write_bytes(export.read_bytes().replace(b"\n", b"\r\n"))
     for line, advice in (
@@ -138,7 +140,7 @@ def test_an_auditors_mistakes_are_explained(served, command, tmp_path):
         (f"proof verify {export}.proof", "verify --export"),
         (f"verify --export {export}", "CRLF"),
     ):
-        assert advice in command(line, code=ExitCode.VERIFY_FAILED).stderr
+        assert advice in command(f"{line} {trust}", code=ExitCode.VERIFY_FAILED).stderr
     assert "not a reference" in command("proof get INV-3", code=ExitCode.NOT_FOUND).stderr
     invalid = command("statement bank --to 2020-11-31", code=16)
     assert "2020-11-31 does not exist" in invalid.stderr

@@ -18,6 +18,7 @@ from tests.node.fake_ledger import START_US, FakeNode
 from tests.node.proofs.bank import lines
 from tests.node.proofs.tampering import BANK, SIGNED, tampered_statements
 from tests.storage.bank import ANN, BEN, EVE
+from tests.support.own_cluster import trusting
 
 ID = "0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162"
 
@@ -44,22 +45,22 @@ def kept(tmp_path):
 
 
 def test_the_verdict_is_the_first_line(kept):
-    assert run("proof", "verify", kept).stdout.startswith("The proof is valid: ")
+    assert run("proof", "verify", kept, trusting(kept)).stdout.startswith("The proof is valid: ")
 
 
 def test_a_proof_that_is_cut_anywhere_is_reported_as_incomplete(kept):
     whole = kept.read_bytes().rstrip()
     for size in range(1, len(whole), 97):
         kept.write_bytes(whole[:size])
-        result = run("proof", "verify", kept)
+        result = run("proof", "verify", kept, trusting(kept))
         assert ExitCode.VERIFY_FAILED == result.code
         assert "it is incomplete" in result.error
     kept.write_bytes(whole.replace(b":", b";", 1))
-    assert "incomplete" not in run("proof", "verify", kept).error
+    assert "incomplete" not in run("proof", "verify", kept, trusting(kept)).error
 
 
 def test_a_proof_is_verified_by_the_genesis_alone(kept, tmp_path):
-    """The cluster id or no trust anchor works too, and no request is sent."""
+    """The cluster id works too, and no request is sent."""
     node = FakeNode()
     genesis = tmp_path / "genesis.json"
     genesis.write_text(dump_genesis(Genesis("test", START_US, (node.member,))), encoding="utf-8")
@@ -67,7 +68,7 @@ def test_a_proof_is_verified_by_the_genesis_alone(kept, tmp_path):
         result = run("proof", "verify", kept, *options)
         assert (0, "") == (result.code, result.stderr)
         assert "Compare" not in result.stdout
-    document = run("proof", "verify", kept, "--json").document
+    document = run("proof", "verify", kept, trusting(kept), "--json").document
     assert (ID, "alice", 1, 1, "node1") == tuple(
         document[name] for name in ("id", "user_id", "payload", "index", "signer")
     )
@@ -80,7 +81,7 @@ def test_an_invalid_proof_gives_one_line_of_error(kept):
     assert ExitCode.VERIFY_FAILED == other.code
     assert "cluster_id: the proof belongs to another cluster" in other.error
     kept.write_text(kept.read_text().replace('"position":0', '"position":1'))
-    changed = run("proof", "verify", kept)
+    changed = run("proof", "verify", kept, trusting(kept))
     assert ExitCode.VERIFY_FAILED == changed.code
     assert "transaction_path: the transaction does not match" in changed.error
 
@@ -100,7 +101,9 @@ def test_the_checker_is_written_as_nodes_serve_it(tmp_path):
 
 def test_proof_verify_refuses_bad_arguments(tmp_path):
     """The cases are a missing file, a bad cluster id, and both trust options together."""
-    assert ExitCode.INPUT == run("proof", "verify", tmp_path / "none").code
+    assert (
+        ExitCode.INPUT == run("proof", "verify", tmp_path / "none", "--cluster-id", "00" * 32).code
+    )
     assert ExitCode.USAGE == run("proof", "verify", tmp_path, "--cluster-id", "x").code
     both = ("--cluster-id", "00" * 32, "--genesis", tmp_path)
     assert ExitCode.USAGE == run("proof", "verify", tmp_path, *both).code
@@ -217,40 +220,45 @@ def test_foreign_or_altered_head_is_refused(kept_head, tmp_path):
 def test_only_a_payment_verifies_without_an_opt_in(tmp_path, name, outcome, code):
     file = tmp_path / "proof.json"
     file.write_text(json.dumps(BANK.decision(name, "ada"), indent=2), encoding="utf-16")
-    shown, as_json = run("proof", "verify", file), run("proof", "verify", file, "--json")
+    shown, as_json = (
+        run("proof", "verify", file, trusting(file)),
+        run("proof", "verify", file, trusting(file), "--json"),
+    )
     assert (code, code, outcome) == (shown.code, as_json.code, as_json.document["outcome"])
-    allowed = run("proof", "verify", file, "--allow", outcome)
+    allowed = run("proof", "verify", file, trusting(file), "--allow", outcome)
     assert (0, shown.stdout) == (allowed.code, allowed.stdout)
     assert (code == 0) == ("The proof is valid" in shown.stdout) != ("NOT A PAY" in shown.stdout)
-    assert ExitCode.USAGE == run("proof", "verify", file, "--allow", "all").code
+    assert ExitCode.USAGE == run("proof", "verify", file, trusting(file), "--allow", "all").code
 
 
 def test_verify_reports_and_requires_signers(tmp_path, kept):
     file = tmp_path / "signed.json"
     file.write_text(json.dumps(SIGNED.decision("payment", "vault")))
-    shown = run("proof", "verify", file, "--signed-by", ANN, "--signed-by", BEN)
+    shown = run("proof", "verify", file, trusting(file), "--signed-by", ANN, "--signed-by", BEN)
     rows = [" ".join(line.split()) for line in shown.stdout.splitlines()]
     assert 0 == shown.code
     assert {f"signed by {ANN}", f"signed by {BEN}", f"keys {ANN}", "threshold 2"} <= set(rows)
-    document = run("proof", "verify", file, "--json").document
+    document = run("proof", "verify", file, trusting(file), "--json").document
     assert [BEN, ANN] == document["signed_by"] == document["state"]["keys"]
     for proof in (file, kept):
-        missing = run("proof", "verify", proof, "--signed-by", EVE)
+        missing = run("proof", "verify", proof, trusting(proof), "--signed-by", EVE)
         assert (ExitCode.VERIFY_FAILED, "", True) == (
             missing.code,
             missing.stdout,
             EVE in missing.error,
         )
-    assert ExitCode.USAGE == run("proof", "verify", file, "--signed-by", "ann").code
+    assert ExitCode.USAGE == run("proof", "verify", file, trusting(file), "--signed-by", "ann").code
     file.write_text(lines(SIGNED.statement("vault")))
-    assert [BEN, ANN] == run("proof", "verify", file, "--json").document["entries"][1]["signed_by"]
-    assert ExitCode.USAGE == run("proof", "verify", file, "--signed-by", ANN).code
+    assert [BEN, ANN] == run("proof", "verify", file, trusting(file), "--json").document["entries"][
+        1
+    ]["signed_by"]
+    assert ExitCode.USAGE == run("proof", "verify", file, trusting(file), "--signed-by", ANN).code
 
 
 def test_verify_reports_what_is_withheld(tmp_path):
     file = tmp_path / "proof.json"
     file.write_text(json.dumps(BANK.decision("versioned", "shop", scope={"shop"})))
-    assert "the operation and 1 part" in run("proof", "verify", file).stdout
+    assert "the operation and 1 part" in run("proof", "verify", file, trusting(file)).stdout
 
 
 @pytest.mark.parametrize("is_streamed", [False, True])
@@ -259,9 +267,11 @@ def test_statement_verifies_only_if_it_is_complete(tmp_path, monkeypatch, is_str
     if is_streamed:
         monkeypatch.setattr("bitnexus.node.proofs.verify.MAX_PROOF_BYTES", len(text) // 2)
     file.write_text(text)
-    proved = run("proof", "verify", file, "--json", "--cluster-id", BANK.cluster_id.hex()).document
+    proved = run(
+        "proof", "verify", file, trusting(file), "--json", "--cluster-id", BANK.cluster_id.hex()
+    ).document
     assert ("77.01", 11) == (proved["closing_balance"], len(proved["entries"]))
     file.write_text(tampered_statements()["dropped last page"][0])
-    result = run("proof", "verify", file)
+    result = run("proof", "verify", file, trusting(file))
     assert (ExitCode.VERIFY_FAILED, "") == (result.code, result.stdout)
     assert "later entries may be missing" in result.error

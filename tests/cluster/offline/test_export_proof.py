@@ -21,6 +21,7 @@ from tests.node.cli_stage import run
 from tests.node.proofs.tampering import field_edits, repeated_keys
 from tests.storage.builders import make_transaction
 from tests.storage.membership_chain import MembershipChain
+from tests.support.own_cluster import trusting
 
 WHAT = pytest.mark.parametrize("what", ["blocks", "transactions"])
 
@@ -77,7 +78,8 @@ def proof_of(file):
 
 
 def verify(file, *options):
-    return run("verify", "--export", file, *options)
+    pinned = {"BITNEXUS_CLUSTER_ID": MEMBER_CHAIN.genesis.hash.hex()}
+    return run("verify", "--export", file, *options, env=pinned)
 
 
 def changed(line):
@@ -250,7 +252,7 @@ def test_the_proof_of_another_ledger_is_refused(tmp_path, folder, made, what):
     assert "is the proof of another export" in resumed.error
     known = ("--cluster-id", MEMBER_CHAIN.genesis.hash.hex())
     assert ExitCode.VERIFY_FAILED == verify(file, *known).code
-    assert 0 == verify(tmp_path / "others").code
+    assert 0 == verify(tmp_path / "others", trusting(proof_of(tmp_path / "others"))).code
     assert ExitCode.VERIFY_FAILED == verify(tmp_path / "others", *known).code
 
 

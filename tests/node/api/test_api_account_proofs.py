@@ -8,22 +8,14 @@ from uuid import uuid4
 
 import pytest
 
-from bitnexus import (
-    NotFoundError,
-    NotProvedError,
-    OutcomeError,
-    PaymentError,
-    ProofError,
-    verify_decision,
-    verify_proof,
-    verify_statement,
-)
+from bitnexus import NotFoundError, NotProvedError, OutcomeError, PaymentError, ProofError
 from bitnexus.node.api.handlers import date_notice
 from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.node.protocol.input.times import time_text
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import pay
 from tests.node.proofs.bank import lines
+from tests.support.own_cluster import verify_decision, verify_proof, verify_statement
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

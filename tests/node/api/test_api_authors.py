@@ -23,6 +23,7 @@ from tests.node.api.openapi_checks import check_response
 from tests.node.api.route_cases import READS, ROUTE_OF, Case, Subjects, build_request, read_cases
 from tests.node.books_stage import pay, served_books
 from tests.node.cli_stage import run
+from tests.support.own_cluster import trusting
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -228,6 +229,6 @@ async def test_commands_print_the_author_and_what_its_proof_shows(stage, tmp_pat
     await command("proof", "get", "bob:paid", "--author", "--out", file, *trust)
     printed = await command("proof", "verify", file, "--paid", "shop", "5", "EUR", *trust)
     assert f"a node recorded the token {AUTHOR} as the author. Only the signatures" in printed
-    assert f'"{AUTHOR}"' in await command("proof", "verify", file, "--json")
+    assert f'"{AUTHOR}"' in await command("proof", "verify", file, trusting(file), "--json")
     plain = stage.cases["proveTransaction"][0].subject
     assert "the proof has no author" in await command("proof", "get", plain, "--author")

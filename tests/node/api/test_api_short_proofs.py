@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from bitnexus import Policy, PolicyError, verify_statement
+from bitnexus import Policy, PolicyError
 from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.api.handlers import account_proofs
 from bitnexus.node.books import booking_dates
@@ -16,6 +16,7 @@ from bitnexus.node.proofs import make
 from tests.node.api_fixture import problem_of
 from tests.node.cli_stage import run
 from tests.node.proofs.bank import lines
+from tests.support.own_cluster import trusting, verify_statement
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -131,4 +132,4 @@ async def test_commands_save_a_short_proof_or_leave_no_file(books, tmp_path, mon
         saved = (await asyncio.to_thread(*start, ada)).document
         assert (True, "100.00") == (saved["short"], saved["closing_balance"])
         assert ExitCode.ALREADY_THERE == (await asyncio.to_thread(*start, ada)).code
-        assert saved == run("proof", "verify", file, "--json").document
+        assert saved == run("proof", "verify", file, trusting(file), "--json").document

@@ -19,7 +19,6 @@ from bitnexus.node.client.ledger import (
     UnavailableError,
 )
 from bitnexus.node.proofs.signed_head import origin_of, parse_head
-from bitnexus.node.proofs.verify import verify_proof
 from bitnexus.node.runtime.node import Node
 from tests.node.api_fixture import client_of, http_apis, twins
 from tests.node.event_consumer import seal
@@ -27,6 +26,7 @@ from tests.node.fake_ledger import FakeNode
 from tests.node.real_nodes import cluster_folders
 from tests.stream_server import stream_server
 from tests.support.http_servers import http_api
+from tests.support.own_cluster import verify_proof
 
 ID = UUID("0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162")
 

@@ -11,7 +11,6 @@ from types import SimpleNamespace
 
 import msgspec
 
-from bitnexus import verify_statement
 from bitnexus.node.proofs.make import DatedPeriod, StatementQuery
 from bitnexus.node.proofs.period_note import Cursor, DatedEntry, PeriodPage
 from bitnexus.node.protocol.input.operations import lock_operation
@@ -19,6 +18,7 @@ from tests.browser.proof_cases import Chain, member
 from tests.node.proofs.bank import lines, run
 from tests.node.proofs.payments_bank import by_date, dated_bank, place_of, reserving_bank
 from tests.node.proofs.tampering import DATED, INFLATED, NOVEMBER, edited
+from tests.support.own_cluster import verify_statement
 
 RESERVING = reserving_bank()
 

@@ -7,14 +7,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from bitnexus import (
-    OutcomeError,
-    PolicyError,
-    ProofError,
-    verify_decision,
-    verify_proof,
-    verify_statement,
-)
+from bitnexus import OutcomeError, PolicyError, ProofError
 from bitnexus.node.proofs import make
 from bitnexus.node.proofs.decisions import OUTCOMES
 from tests.node.proofs.bank import lines, run, time_of, vectors
@@ -26,6 +19,7 @@ from tests.node.proofs.tampering import (
     tampered_statements,
 )
 from tests.storage.bank import ANN, BEN, EVE
+from tests.support.own_cluster import verify_decision, verify_proof, verify_statement
 
 DECISIONS, STATEMENTS = tampered_decisions(), tampered_statements()
 

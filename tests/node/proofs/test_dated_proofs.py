@@ -4,12 +4,13 @@ import json
 
 import pytest
 
-from bitnexus import PaymentError, ProofError, verify_decision, verify_payment, verify_statement
+from bitnexus import PaymentError, ProofError, verify_payment
 from tests.node.cli_stage import run
 from tests.node.payment_books import misdated_days
 from tests.node.proofs.bank import lines
 from tests.node.proofs.payments_bank import by_date
 from tests.node.proofs.tampering import DATED, INFLATED, NOVEMBER, edited, tampered_dated_statements
+from tests.support.own_cluster import trusting, verify_decision, verify_statement
 
 TAMPERED = tampered_dated_statements()
 
@@ -120,5 +121,10 @@ def test_recorded_closing_balance_equals_the_balance_by_recording_time(memory_le
 def test_command_shows_the_recorded_closing_balance(tmp_path, day, balance, text):
     file = tmp_path / "proof.jsonl"
     file.write_text(lines(by_date(DATED, None, day, balance_only=True)))
-    assert text in run("proof", "verify", file).stdout
-    assert balance == run("proof", "verify", file, "--json").document["recorded_closing_balance"]
+    assert text in run("proof", "verify", file, trusting(file)).stdout
+    assert (
+        balance
+        == run("proof", "verify", file, trusting(file), "--json").document[
+            "recorded_closing_balance"
+        ]
+    )

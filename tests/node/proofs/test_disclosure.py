@@ -11,6 +11,7 @@ from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.accounts.results import decode_result
 from bitnexus.node.proofs.decisions import OUTCOMES
 from bitnexus.node.proofs.disclosure import owner_of
+from tests.support.own_cluster import trusting
 
 SALE = [("ada", -10), ("shop", 9), ("fees", 1)]
 
@@ -131,8 +132,10 @@ def test_commands_name_the_disclosed_balance(served, command, tmp_path):
         file = tmp_path / f"{account}.json"
         assert text in command(f"proof get sale {option} --out {file}").stdout
         assert text in command(f"proof get sale {option} --json").stderr
-        assert text in command(f"proof verify {file}").stdout
-        assert account == command(f"proof verify {file} --json").document["discloses"]
+        assert text in command(f"proof verify {file} {trusting(file)}").stdout
+        assert (
+            account == command(f"proof verify {file} {trusting(file)} --json").document["discloses"]
+        )
     caveats = f"can reveal a balance. Its conditions reveal bounds on the balance of {ada}."
     assert caveats in command("proof get payout --no-balance").stdout
     command(f"proof get sale --no-balance --account {ada}", code=ExitCode.USAGE)

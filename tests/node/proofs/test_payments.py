@@ -7,19 +7,12 @@ from functools import partial
 import msgspec
 import pytest
 
-from bitnexus import (
-    NetAmount,
-    PaymentError,
-    ProofError,
-    verify_decision,
-    verify_payment,
-    verify_proof,
-    verify_statement,
-)
+from bitnexus import NetAmount, PaymentError, ProofError, verify_payment
 from bitnexus.cluster.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.node.proofs.payment_cases import CAPTURE, CASES, HOLD, NETTED, PAID, RECORD
 from tests.node.proofs.tampering import FORGED_NAME, SHOP, edited
+from tests.support.own_cluster import trusting, verify_decision, verify_proof, verify_statement
 
 CLUSTER = ("--cluster-id", SHOP.cluster_id.hex())
 
@@ -123,10 +116,10 @@ def test_postings_that_cancel_each_other_are_shown_net(tmp_path):
     expected = tuple(NetAmount(name, Decimal(amount), "EUR") for name, amount in net.items())
     assert expected == verify_decision(json.dumps(NETTED)).net_amounts
     file = saved(tmp_path, NETTED)
-    lines = run("proof", "verify", file).stdout.splitlines()
+    lines = run("proof", "verify", file, trusting(file)).stdout.splitlines()
     shown = [line.split()[3:] for line in lines if line.startswith("posting")]
     assert [[amount, "EUR", name] for name, amount in net.items()] == shown
-    document = run("proof", "verify", file, "--json").document
+    document = run("proof", "verify", file, trusting(file), "--json").document
     assert net == {one["account"]: one["amount"] for one in document["net_amounts"]}
     for name in ("hold", "decline"):
         proof = json.dumps(SHOP.decision(name, "eve"))
@@ -136,7 +129,10 @@ def test_postings_that_cancel_each_other_are_shown_net(tmp_path):
 def test_control_and_direction_characters_are_escaped(tmp_path):
     for proof in (SHOP.decision("forged", FORGED_NAME), SHOP.statement(FORGED_NAME)[0]):
         file = saved(tmp_path, proof)
-        text, as_json = run("proof", "verify", file), run("proof", "verify", file, "--json")
+        text, as_json = (
+            run("proof", "verify", file, trusting(file)),
+            run("proof", "verify", file, trusting(file), "--json"),
+        )
         for result in (text, as_json):
             assert all(map(str.isprintable, result.stdout.split("\n")))
             assert r"\nshop: 1000 EUR\n\u202e" in result.stdout

@@ -19,10 +19,11 @@ from bitnexus.consensus.block import MAX_TIMESTAMP_US, Sealer, tip_after
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.proofs.shapes import Consistency
 from bitnexus.node.proofs.signed_head import Head, HeadError, key_id, origin_of, parse_head
-from bitnexus.node.proofs.verify import ProofError, check_consistency, verify_proof
+from bitnexus.node.proofs.verify import ProofError, check_consistency
 from bitnexus.node.protocol.outcomes import NodeReceipt
 from tests.node.fake_chain import raw_of
 from tests.node.fake_ledger import FakeNode
+from tests.support.own_cluster import verify_proof
 
 VECTORS = json.loads(
     (Path(__file__).parents[2] / "vectors" / "proof.json").read_text(encoding="utf-8")

@@ -4,12 +4,13 @@ import json
 
 import pytest
 
-from bitnexus import ProofError, verify_statement
+from bitnexus import ProofError
 from bitnexus.testing import MemoryLedger
 from tests.browser.proof_cases import VECTORS
 from tests.node.cli_stage import run
 from tests.node.proofs.reopenings import generated, holders_edits
 from tests.node.proofs.short_cases import reopened_vectors
+from tests.support.own_cluster import trusting, verify_statement
 
 SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 40))]
 CAVEAT = "The proof does not show whether the period changed after an earlier lock."
@@ -112,10 +113,13 @@ def test_command_prints_the_warning_or_what_a_whole_history_cannot_show(adjusted
     for short in (True, False):
         proved = prove(adjusted, short)
         file.write_bytes(proved.document)
-        result = run("proof", "verify", file)
+        result = run("proof", "verify", file, trusting(file))
         assert 0 == result.code
         assert f"WARNING: {proved.warnings['changed_after_lock']}" in result.stdout
         assert CAVEAT not in result.stdout
-        assert proved.warnings == run("proof", "verify", file, "--json").document["warnings"]
+        assert (
+            proved.warnings
+            == run("proof", "verify", file, trusting(file), "--json").document["warnings"]
+        )
     file.write_text(holders_edits(proved)["removed and relabelled"], encoding="utf-8")
-    assert CAVEAT in run("proof", "verify", file).stdout
+    assert CAVEAT in run("proof", "verify", file, trusting(file)).stdout

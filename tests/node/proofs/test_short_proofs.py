@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from bitnexus import ProofError, verify_decision, verify_statement
+from bitnexus import ProofError
 from bitnexus.cluster.errors import ExitCode
 from tests.browser.proof_cases import VECTORS
 from tests.node.cli_stage import run
@@ -13,6 +13,7 @@ from tests.node.proofs.bank import lines
 from tests.node.proofs.payments_bank import by_date
 from tests.node.proofs.short_cases import RESERVING, short, tampered_short_proofs, vectors
 from tests.node.proofs.tampering import BACKDATED, DATED, INFLATED, LATE_COUNTS, NOVEMBER
+from tests.support.own_cluster import trusting, verify_decision, verify_statement
 
 TAMPERED = tampered_short_proofs()
 
@@ -58,15 +59,15 @@ def test_held_amount_that_was_never_recorded_causes_a_warning(prove):
 def test_command_shows_warnings_references_and_the_recorded_balance(tmp_path, prove):
     file, pages = tmp_path / "proof.jsonl", prove(INFLATED, *NOVEMBER, lock="lock", limit=2)
     file.write_text(lines(pages), encoding="utf-8")
-    text = run("proof", "verify", file).stdout
+    text = run("proof", "verify", file, trusting(file)).stdout
     assert "WARNING: The account never had a balance of 1500.00 EUR" in text
     assert "invoice-2" in text
     assert (prove is short) == ("Attested by 1 of 2 members (node2)" in text)
-    found = run("proof", "verify", file, "--json").document
+    found = run("proof", "verify", file, trusting(file), "--json").document
     assert ("0.37", True, 3) == (found["recorded_balance"], found["locked"], len(found["entries"]))
     assert "never above 500.00 EUR" in found["warnings"]["balance_never_held"]
     file.write_text(lines(pages[:-1]), encoding="utf-8")
-    truncated = run("proof", "verify", file)
+    truncated = run("proof", "verify", file, trusting(file))
     assert (ExitCode.VERIFY_FAILED, "") == (truncated.code, truncated.stdout)
 
 
@@ -87,7 +88,7 @@ def test_late_entries_before_the_day_of_a_balance_are_counted(day, count):
 def test_command_shows_that_a_month_was_recorded_later(tmp_path, prove):
     file = tmp_path / "march.jsonl"
     file.write_text(lines(prove(BACKDATED, "2025-03-01", "2025-03-31")), encoding="utf-8")
-    result = run("proof", "verify", file)
+    result = run("proof", "verify", file, trusting(file))
     assert ExitCode.OK == result.code
     assert re.search(r"2025-03-28 +2025-12-17T\S+ +posted .* Salary", result.stdout)
     assert "authentic, but read the warnings" in result.stdout
@@ -103,7 +104,9 @@ def test_proof_of_one_transfer_warns_if_it_was_recorded_late(day, codes):
 def test_short_proof_without_the_late_entries_states_its_limit(tmp_path, first, balance_only):
     file = tmp_path / "april.jsonl"
     file.write_text(lines(short(BACKDATED, first, "2025-04-30", balance_only=balance_only)))
-    assert "balance may be backdated" in " ".join(run("proof", "verify", file).stdout.split())
+    assert "balance may be backdated" in " ".join(
+        run("proof", "verify", file, trusting(file)).stdout.split()
+    )
 
 
 def test_command_lists_every_member_that_attested(tmp_path):

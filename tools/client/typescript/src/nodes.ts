@@ -20,7 +20,7 @@ export interface LedgerOptions {
   ca?: string | undefined;
   /** The path of a PEM file to use instead of `ca`. The client reads the file again after a certificate error. */
   ca_file?: string | undefined;
-  /** The only cluster to accept. The default is the cluster of the first node that responds. */
+  /** The only cluster to accept. The default is BITNEXUS_CLUSTER_ID, and then the cluster of the first node that responds. */
   cluster_id?: string | undefined;
   /** The only incarnation to accept. By default, the client follows the cluster's recoveries. */
   incarnation?: string | undefined;
@@ -88,6 +88,11 @@ export class Call {
   }
 }
 
+function pinnedClusterId(): string | undefined {
+  const pinned = process.env.BITNEXUS_CLUSTER_ID?.trim().toLowerCase();
+  return pinned ? checked(pinned, "hash", "BITNEXUS_CLUSTER_ID") : undefined;
+}
+
 export class Nodes {
   readonly #endpoints: Endpoint[];
   readonly #options: LedgerOptions;
@@ -97,7 +102,7 @@ export class Nodes {
   readonly #queue = new RequestQueue();
 
   constructor(options: LedgerOptions) {
-    const { urls, token, ca, ca_file, cluster_id, incarnation } = (this.#options = checked(options, "LedgerOptions", "options"));
+    const { urls, token, ca, ca_file, cluster_id = pinnedClusterId(), incarnation } = (this.#options = checked(options, "LedgerOptions", "options"));
     if (urls.length === 0) throw new UsageError("urls: list at least one node");
     if (token !== undefined && !/^[!-~]+$/.test(token)) throw new UsageError("token: must be one word of ASCII characters");
     const trust = new TrustStore(ca, ca_file);

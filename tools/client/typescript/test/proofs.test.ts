@@ -53,6 +53,16 @@ test("a proof discloses the author only on request, and only to a token without 
   await assert.rejects(new Ledger({ urls: [url], token: tokens.shop }).decisionProof("sale", { author: true }), { name: "AccessError" });
 });
 
+test("BITNEXUS_CLUSTER_ID applies unless an option overrides it", async (t) => {
+  t.after(() => delete process.env.BITNEXUS_CLUSTER_ID);
+  const options = { urls: [url], token: tokens.admin };
+  process.env.BITNEXUS_CLUSTER_ID = "1".repeat(64);
+  await assert.rejects(new Ledger(options).decisionProof("sale"), { name: "ClusterMismatchError" });
+  assert.equal((await new Ledger({ ...options, cluster_id }).decisionProof("sale")).cluster_id, cluster_id);
+  process.env.BITNEXUS_CLUSTER_ID = "books";
+  assert.throws(() => new Ledger(options), /BITNEXUS_CLUSTER_ID/);
+});
+
 test("a refund and a hold are not payments", async () => {
   const { document } = await ledger.decisionProof("refund");
   await assert.rejects(verifyPayment(document, { cluster_id, ...payment, account: ada }), /PaymentError.*reversal/);

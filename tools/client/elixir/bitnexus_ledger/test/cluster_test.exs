@@ -304,6 +304,13 @@ defmodule BitNexusLedger.ClusterTest do
     end
   end
 
+  test "BITNEXUS_CLUSTER_ID applies unless an option overrides it", %{setup: setup} do
+    System.put_env("BITNEXUS_CLUSTER_ID", String.duplicate("1", 64))
+    on_exit(fn -> System.delete_env("BITNEXUS_CLUSTER_ID") end)
+    assert {:error, %{problem: %{"status" => 421}}} = BitNexusLedger.account(:bank)
+    assert {:ok, _} = BitNexusLedger.account(:bank, [], cluster_id: setup["cluster_id"])
+  end
+
   test "a token needs the right and the scope", %{setup: setup, deposit: deposit} do
     for {token, status} <- [{nil, 401}, {"wrong", 401}, {setup["shop_token"], 403}] do
       assert {:error, %{type: :rejected, problem: %{"status" => ^status}}} =

@@ -27,12 +27,19 @@ defmodule BitNexusLedger.Config do
           into: %{},
           do: {name, if(is_missing(value), do: nil, else: value)}
 
+    config = Map.put(config, :cluster_id, config[:cluster_id] || pinned_cluster_id())
+
     for {name, value} <- Map.merge(Map.from_struct(%__MODULE__{}), config) do
       {valid?, rule} = check(name, value)
       valid? || raise ArgumentError, "the ledger client's setting #{inspect(name)} #{rule}"
     end
 
     struct!(__MODULE__, config)
+  end
+
+  defp pinned_cluster_id do
+    pinned = "BITNEXUS_CLUSTER_ID" |> System.get_env("") |> String.trim() |> String.downcase()
+    if pinned != "", do: pinned
   end
 
   defp check(:urls, urls) do
