@@ -136,6 +136,8 @@ def disclosure_text(proved: ProvedDecision) -> str:
     text, operation = "This proof discloses no account's balance.", proved.operation or {}
     if proved.state or "available" in proved.facts:
         text = f"This proof discloses the balance of {proved.discloses}."
+    if proved.outcome == "posted" and not proved.net_amounts:
+        text += " It lists no postings, so add the proof of the original, or disclose an account."
     if "sources" in operation:
         text += " The amounts of a transfer from sources or up to a bound can reveal a balance."
     if names := ", ".join(operation.get("if_available", ())):

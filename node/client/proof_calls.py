@@ -51,7 +51,6 @@ class ProofCalls(HttpCalls):
         operation_id: IdLike,
         *,
         account: str | None = None,
-        balance: bool = True,
         author: bool = False,
         allow: Collection[Outcome] = (),
         size: int | None = None,
@@ -60,9 +59,7 @@ class ProofCalls(HttpCalls):
     ) -> ProvedDecision:
         """Fetch and verify the proof of a transfer or of another operation.
 
-        The proof discloses the resulting state of `account` only. The default is the payer: the
-        first debited account in the token's scope, or the original's payer for a refund. With
-        `balance=False`, it discloses no account's state. See the result's `discloses`.
+        The proof discloses no balance, except the resulting state of `account` if you pass it.
 
         With `author=True`, it also discloses the name of the token that sent the request, if the
         chain has that name. This needs a token without a scope.
@@ -81,8 +78,6 @@ class ProofCalls(HttpCalls):
             without_balance,
         )
 
-        if account is not None and not balance:
-            raise UsageError("specify only one of `account` and `balance=False`")
         wanted, expected = as_uuid(operation_id), _cluster(cluster_id)
         path = f"{LEDGER_PATH}proofs/{wanted}/decision"
         parameters = query_of(account=account, size=size) | policy_parameters(policy)
@@ -90,7 +85,7 @@ class ProofCalls(HttpCalls):
         response = await self._fetch(path, parameters, is_timed=True)
         try:
             proved = verify_decision(
-                response.content if balance else without_balance(response.content),
+                without_balance(response.content) if account is None else response.content,
                 cluster_id=expected or self._pin.cluster_id,
                 allow=allow,
                 policy=policy,
@@ -115,15 +110,15 @@ class ProofCalls(HttpCalls):
         by: Literal["date", "time"] = "time",
         cluster_id: HashLike | None = None,
         policy: Policy | None = None,
-        short: bool = False,
+        short: bool | None = None,
         out: BinaryIO | None = None,
         on_entry: Callable[[ProvedEntry], object] | None = None,
     ) -> ProvedStatement:
         """Fetch and verify the proof of all entries in an inclusive period.
 
-        `by` selects recording time or booking date. A proof by booking date contains and discloses
-        the account's whole history. With `short`, it contains only the period, and members attest
-        the rest. With `at_index`, the proof ignores all later blocks.
+        `by` selects recording time or booking date. A proof by booking date contains only the
+        period, and members attest the rest. With `short=False`, it discloses the account's whole
+        history instead. With `at_index`, the proof ignores all later blocks.
 
         To save memory, `out` receives the proof instead of `document`, and `on_entry` receives the
         entries instead of `entries`, on another thread. Trust them only after this call returns.
@@ -152,7 +147,7 @@ class ProofCalls(HttpCalls):
         by: Literal["date", "time"] = "time",
         cluster_id: HashLike | None = None,
         policy: Policy | None = None,
-        short: bool = False,
+        short: bool | None = None,
     ) -> ProvedStatement:
         """Fetch and verify the proof of `closing_balance`. See `statement_proof`."""
         return await self._prove_account(
@@ -176,7 +171,7 @@ class ProofCalls(HttpCalls):
         *,
         at_index: int | None,
         balance_only: bool,
-        short: bool,
+        short: bool | None,
         out: BinaryIO | None = None,
         on_entry: Callable[[ProvedEntry], object] | None = None,
     ) -> ProvedStatement:
@@ -186,12 +181,13 @@ class ProofCalls(HttpCalls):
 
         if short and by != "date":
             raise UsageError('a short proof selects by booking date. Pass by="date"')
+        short = by == "date" if short is None else bool(short)
         (first, last), expected = map(moment_text, period), _cluster(cluster_id)
-        wanted = (account, balance_only, bool(short), by, *_period(first, last, by))
+        wanted = (account, balance_only, short, by, *_period(first, last, by))
         path = f"{LEDGER_PATH}accounts/{path_segment(account)}/proof"
         parameters = query_of(**{"from": first}, to=last, balance_only=str(balance_only).lower())
         parameters |= query_of(by=None if by == "time" else by)
-        parameters |= query_of(short="true" if short else None)
+        parameters |= query_of(short=str(short).lower() if by == "date" else None)
         size = None if at_index is None else at_index + 1
         parameters |= query_of(size=size) | policy_parameters(policy)
         response = await self._fetch(path, parameters, is_timed=True)

@@ -53,6 +53,7 @@ from bitnexus.node.proofs.anchor import (
     signers_of,
 )
 from bitnexus.node.proofs.date_warnings import decision_warnings
+from bitnexus.node.proofs.disclosure import owner_of
 from bitnexus.node.proofs.errors import PaymentError, PolicyError
 from bitnexus.node.proofs.parts import describe_operation, read_operation, read_result
 from bitnexus.node.proofs.shapes import AUTHOR_FORMAT, DecisionProof
@@ -343,13 +344,13 @@ def verify_decision(
 
 
 def without_balance(raw: bytes) -> bytes:
-    """Remove account states and decline facts from a decision's proof. Raises ProofError."""
+    """Remove every result that describes an account from a decision's proof. Raises ProofError."""
     proof, field = decode_proof(raw, DecisionProof), "decision.results"
     try:
         proof.decision.results[:] = [
             text
             for text in proof.decision.results
-            if not isinstance(read_result(from_hex(field, text)), AccountState | DeclineFacts)
+            if owner_of(read_result(from_hex(field, text))) is None
         ]
     except InvalidTransactionError as error:
         raise ProofError(field, str(error)) from None

@@ -24,8 +24,8 @@ const CHANGED_SHORT_FORMAT = "bitnexus-statement/5";
 const SHORT_FORMATS = [SHORT_FORMAT, CHANGED_SHORT_FORMAT];
 const STATEMENT_FORMATS = [STATEMENT_FORMAT, DATED_FORMAT, CHANGED_DATED_FORMAT, ...SHORT_FORMATS];
 const SALT_BYTES = 16;
-/** Matches a result of type 1 or 3 in hex: the salt, the array's header and the type. */
-const ACCOUNT_RESULT = /^.{32}9.0[13]/;
+/** Matches an account's state or decline facts in hex: the salt, the array's header, the type, and a name that is not nil. */
+const ACCOUNT_RESULT = /^.{32}9.0[13](?!c0|$)/;
 const SIGNATURE_TAG = encode("bitnexus-transaction/1\n");
 const MAX_SIGNATURES = 32;
 const MAX_DECIMALS = 18;
@@ -132,7 +132,7 @@ export async function checkStatement(given, clusterId, { policy } = {}) {
   });
 }
 
-/** Remove account states and decline facts from the text of a decision's proof. A valid proof stays valid. */
+/** Remove every result that describes an account from the text of a decision's proof. A valid proof stays valid. */
 export function withoutBalance(text) {
   const proof = JSON.parse(text);
   proof.decision.results = proof.decision.results.filter((part) => !ACCOUNT_RESULT.test(part));
@@ -141,11 +141,14 @@ export function withoutBalance(text) {
 
 /** Describe whose balance a decision's proof discloses, and what its author proves. This verifies nothing, so it also works without Web Crypto. */
 export function disclosureOf(given) {
-  const { author, decision: { operation, results } } = readProof(given, DECISION);
+  const { author, verdict, decision: { operation, results } } = readProof(given, DECISION);
   const own = results.map((part) => decode("decision.results", part.subarray(SALT_BYTES), RESULT)).find((one) => one.name ?? one.available);
-  const { draw, if_available: bounds } = (operation && decodeOperation("decision.operation", operation.subarray(SALT_BYTES)).terms.options) ?? {};
+  const terms = operation && decodeOperation("decision.operation", operation.subarray(SALT_BYTES)).terms;
+  const { draw, if_available: bounds } = terms?.options ?? {};
+  const lacksPostings = !own && verdict === "accepted" && ["capture", "reverse"].includes(terms?.type);
   return [
     own ? `This proof discloses the balance of ${own.name ?? own.account}.` : "This proof discloses no account's balance.",
+    lacksPostings && "It lists no postings, so add the proof of the original, or disclose an account.",
     draw && "The amounts of a transfer from sources or up to a bound can reveal a balance.",
     bounds && `Its conditions reveal bounds on the balance of ${bounds.map(({ account }) => account).join(", ")}.`,
     author && `It shows that a node recorded the token ${decodeAuthor(author)} as the author. Only the signatures of account keys prove who acted.`,

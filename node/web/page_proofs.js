@@ -34,7 +34,7 @@ export function RecordProof({ transaction, receipt, cluster }) {
 
 export function TransferProof({ transfer, cluster }) {
   const { id, kind, postings } = transfer;
-  const [choice, setChoice] = useState("payer");
+  const [choice, setChoice] = useState("none");
   const [withAuthor, setWithAuthor] = useState(false);
   const accounts = [...new Set(postings.filter(({ balance }) => balance !== null).map(({ account }) => account))];
   const recordedAs = transfer.status === "declined" ? "declined" : { hold: "held", increase: "held", void: "voided", expire: "expired" }[kind] ?? "posted";
@@ -71,7 +71,7 @@ export function TransferProof({ transfer, cluster }) {
   return html`<${ProofCheck} noun="transfer" file="proof-${id}.json" read=${read} compare=${compare} describe=${describe} cluster=${cluster} variant=${`${choice} ${withAuthor}`}>
     <p class="disclose"><label for="disclosed">Disclose the balance of</label>
       <select id="disclosed" value=${choice} onChange=${(event) => setChoice(event.target.value)}>
-        <option value="payer">The payer</option><option value="none">No account</option>
+        <option value="none">No account</option>
         ${accounts.map((name, place) => html`<option value=${place}>${name}</option>`)}</select>
       ${transfer.author && html`<label><input type="checkbox" checked=${withAuthor} onChange=${(event) => setWithAuthor(event.target.checked)} /> Disclose the author</label>`}</p><//>`;
 }

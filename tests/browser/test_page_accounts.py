@@ -105,8 +105,7 @@ def test_downloaded_proof_discloses_the_balance_that_the_page_names(page, books,
     visit(page, books, f"transfer/{books.run(books.node.capture(hold.id)).id}", token)
     page.get_by_role("button", name="Use the id reported by this node").click()
     page.get_by_text("Verify offline").click()
-    payer = ada if token == "admin" else None
-    for label, account in {"The payer": payer, shop: shop, "No account": None}.items():
+    for label, account in {shop: shop, "No account": None}.items():
         page.get_by_label("Disclose the balance of").select_option(label=label)
         expect(page.get_by_text("This proof discloses")).to_have_count(0)
         with page.expect_download() as saved:

@@ -230,7 +230,6 @@ def test_an_exchange_moves_both_currencies_or_neither(memory_ledger):
     with pytest.raises(ConflictError):
         exchange("quote-8", Decimal(100), Decimal("1.1"))
     assert books == application.books()
-    assert "ada:wallet" == memory_ledger.decision_proof("quote-8").discloses
 
 
 def test_a_tip_that_the_wallet_lacks_leaves_the_bill_reserved(memory_ledger):

@@ -190,13 +190,14 @@ def record_signed_transfer(release):
 def record_proofs(release):
     Path("proofs").mkdir()
     period = "--from 2024-05-01 --to 2024-06-30"
+    whole = "--whole-history" if release.since("0.13.0") else ""
     for since, command in (
         ("0.1.0", f"proof get {requests.uuid(1)} --out proofs/record.json"),
         ("0.2.0", "head get --out head.txt"),
         ("0.3.0", f"proof get {requests.PAYMENT} --out proofs/decision.json"),
         ("0.3.0", "balance ada --proof proofs/balance.json"),
         ("0.3.0", "statement ada --proof proofs/statement.json"),
-        ("0.4.0", f"statement ada {period} --proof proofs/statement-by-date.json"),
+        ("0.4.0", f"statement ada {period} {whole} --proof proofs/statement-by-date.json"),
         ("0.5.0", f"statement ada {period} --short --proof proofs/short.json"),
         ("0.9.0", f"proof get {requests.PAYMENT} --author --out proofs/author.json"),
     ):

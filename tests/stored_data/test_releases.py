@@ -49,7 +49,10 @@ class Ledger:
         changed = []
         for read in self.saved["reads"]:
             headers = {"authorization": f"Bearer {self.saved['tokens'][read['token']]}"}
-            new = read | requests.outcome(served.get(read["path"], headers=headers))
+            path = read["path"]
+            if "/decision?" in path and not self.since("0.13.0"):
+                path += "&account=ada"  # the payer, whom these releases disclosed by default
+            new = read | requests.outcome(served.get(path, headers=headers))
             changed += differences(read, new, f"{read['path']} as {read['token']}:")
         assert not changed, "\n".join(changed)
 

@@ -103,7 +103,7 @@ async def test_minified_verifier_has_the_verdicts_of_python(built, tmp_path, see
 
 async def test_recorded_closing_balances_are_those_of_python(built, memory_ledger, tmp_path):
     days, file = misdated_days(memory_ledger)[::3], tmp_path / "proofs.json"
-    proofs = [memory_ledger.balance_proof("ada", at=day, by="date") for day in days]
+    proofs = [memory_ledger.balance_proof("ada", at=day, by="date", short=False) for day in days]
     file.write_text(json.dumps([[one.document.decode(), one.cluster_id.hex()] for one in proofs]))
     output = await run("node", "--input-type=module", "--eval", RECORDED_BALANCES, file, cwd=built)
     assert [str(one.recorded_closing_balance) for one in proofs] == output.split()
@@ -146,4 +146,4 @@ async def test_the_guide_prints_its_comments_and_python_accepts_its_file(built, 
     output = await run("node", "proofs.mjs", cwd=built, **variables)
     assert re.findall(r"console\.log\(.*; // (.*)", program) == output.splitlines()
     file = (built / "lunch.json").read_bytes()
-    assert "cleo" == verify_payment(file, "cafe", "12.50", "EUR", cluster_id=cluster_id).discloses
+    assert verify_payment(file, "cafe", "12.50", "EUR", cluster_id=cluster_id).discloses is None

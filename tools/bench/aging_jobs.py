@@ -75,14 +75,14 @@ REQUESTS: Final = {
     "proof/month-by-time": "accounts/{fees}/proof?{month}#all",
     "proof/month-short": "accounts/{fees}/proof?{month}&by=date&short=true#all",
     "bulk/activity": "activity?account={rare}#all",
-    "bulk/whole-history-proof": "accounts/merchants:00/proof?{month}&by=date#all",
+    "bulk/whole-history-proof": "accounts/merchants:00/proof?{month}&by=date&short=false#all",
 }
 _COMMANDS: Final = {
     "command/status": "status",
     "command/accounts": "account list",
     "command/balance": "balance {fees} --at {last}",
     "command/statement": "statement {fees} --from {first} --to {last}",
-    "command/short-proof": "statement {fees} --from {first} --to {last} --proof out --short",
+    "command/short-proof": "statement {fees} --from {first} --to {last} --proof out",
     "command/trial-balance": "trial-balance --from {first} --at {last}",
     "command/transactions": "transactions {user}",
     "command/totals": "totals {user}",

@@ -58,11 +58,12 @@ ProofOption = Annotated[
     ),
 ]
 ShortOption = Annotated[
-    bool,
+    bool | None,
     typer.Option(
-        "--short",
-        help="With --proof, by booking date: disclose only the period, instead of the account's "
-        "whole history. Members attest the balances.",
+        "--short/--whole-history",
+        help="With --proof, by booking date: disclose only the period, whose balances the members "
+        "attest, or all transfers of the account. (default: --short)",
+        show_default=False,
     ),
 ]
 KeysOption = Annotated[
@@ -186,13 +187,13 @@ def basis_for(by: Literal["date", "time"] | None, *moments: str | None) -> Liter
 
 
 def proof_basis(
-    by: Literal["date", "time"] | None, *ends: str | None, short: bool
+    by: Literal["date", "time"] | None, *ends: str | None, short: bool | None
 ) -> Literal["date", "time"]:
     """Like `basis_for`. Without a period the balances agree, and `time` discloses no more."""
-    if short and basis_for(by, *ends) == "time":
-        detail = "--short selects by booking date. Specify days without times, and omit --by time"
-        raise CommandError(detail, ExitCode.USAGE)
-    return basis_for(by, *ends) if short or any(ends) else by or "time"
+    if short is not None and basis_for(by, *ends) == "time":
+        detail = "--short and --whole-history select by booking date. Specify days without times"
+        raise CommandError(f"{detail}, and omit --by time", ExitCode.USAGE)
+    return basis_for(by, *ends) if short is not None or any(ends) else by or "time"
 
 
 @account_app.command("open", cls=NamesCommand)
@@ -351,7 +352,7 @@ def balance(
     *,
     past: PastOptions,
     proof: ProofOption = None,
-    short: ShortOption = False,
+    short: ShortOption = None,
     trust: TrustOptions,
     nodes: ClientOptions,
 ) -> None:
@@ -386,12 +387,12 @@ def balance(
 
 
 def read_trust(
-    trust: TrustOptions, proof: Path | None, *, short: bool
+    trust: TrustOptions, proof: Path | None, *, short: bool | None
 ) -> tuple[bytes | None, Policy | None]:
     """Return the cluster id and the policy for `--proof`. Raises CommandError."""
-    if proof is None and (short or trust != TrustOptions()):
-        detail = "--short, --cluster-id, --genesis, --majority and --policy need --proof"
-        raise CommandError(detail, ExitCode.USAGE)
+    if proof is None and (short is not None or trust != TrustOptions()):
+        options = "--short, --whole-history, --cluster-id, --genesis, --majority and --policy"
+        raise CommandError(f"{options} need --proof", ExitCode.USAGE)
     return trust.read()
 
 

@@ -120,7 +120,7 @@ def statement(
         ),
     ] = None,
     proof: ProofOption = None,
-    short: ShortOption = False,
+    short: ShortOption = None,
     trust: TrustOptions,
     nodes: ClientOptions,
 ) -> None:
@@ -171,7 +171,7 @@ async def _prove(
     out: BinaryIO,
     on_entry: OnEntry,
     *,
-    short: bool,
+    short: bool | None,
 ) -> ProvedStatement:
     cluster_id, policy = trust
     by = proof_basis(wanted.by, wanted.first, wanted.last, short=short)

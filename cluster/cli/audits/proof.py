@@ -76,17 +76,8 @@ AccountOption = Annotated[
     str | None,
     typer.Option(
         metavar="NAME",
-        help="The account whose resulting balance to disclose. Fails if the transfer does not "
-        "affect it. Default: the payer, which is the first debited account in the token's "
-        "scope. A refund has the payer of its original.",
-    ),
-]
-NoBalanceOption = Annotated[
-    bool,
-    typer.Option(
-        "--no-balance",
-        help="Disclose no account's state, for a top-up or a third party. The amounts of a "
-        "transfer with --up-to or several sources can still reveal a balance.",
+        help="Also disclose this account's resulting balance. Fails if the transfer does not "
+        "affect the account.",
     ),
 ]
 head_app = typer.Typer(
@@ -161,6 +152,9 @@ class ProofGroup(OneLineGroup):
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401 - the base's signature
         """Resolve the subcommand, using `get` if the first argument resembles no subcommand."""
+        if "--no-balance" in args:
+            detail = "omit --no-balance: a proof discloses a balance only with --account NAME"
+            raise CommandError(detail, ExitCode.USAGE)
         is_id = not get_close_matches(args[0], self.list_commands(ctx), cutoff=0.8)
         if args[0].isalpha() and args[1:] and not args[1].startswith("-"):
             is_id = False  # `get` takes one argument, so this is a guess such as `validate FILE`
@@ -183,7 +177,6 @@ def get(
     ],
     *,
     account: AccountOption = None,
-    no_balance: NoBalanceOption = False,
     author: AuthorOption = False,
     out: Annotated[
         Path | None,
@@ -198,8 +191,6 @@ def get(
     Exits with code 31 if it proves a decline or a hold. --json prints the proof itself, in the same
     format as --out. `bitnexus proof ID` is short for `bitnexus proof get ID`.
     """
-    if account is not None and no_balance:
-        raise CommandError("specify only one of --account and --no-balance", ExitCode.USAGE)
     wanted = parse_id(transaction_id, "ID")
     (known, policy), allowed = trust.read(), allowed_outcomes(allow)
 
@@ -208,7 +199,6 @@ def get(
             return await ledger.decision_proof(
                 wanted,
                 account=account,
-                balance=not no_balance,
                 author=author,
                 allow=OUTCOMES,
                 cluster_id=known,

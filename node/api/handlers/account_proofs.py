@@ -1,7 +1,7 @@
 """Handlers that prove decisions, balances and statements.
 
-A proof discloses the results of one account, which must be in the token's scope. All pages of a
-statement are made for one chain size, so the node keeps no state between pages.
+A proof discloses only the results of the requested account, which must be in the token's scope. All
+pages of a statement are made for one chain size, so the node keeps no state between pages.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from bitnexus.consensus.accounts.operations import Capture, FollowUp, Movement
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.node.api.access.authorization import reject_scoped
 from bitnexus.node.api.handlers.account_reads import (
@@ -43,7 +42,6 @@ from bitnexus.node.api.handlers.witnessed import choose_head
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.messages.query import ChoiceParam, IntParam, TextParam
 from bitnexus.node.books.period_reads import dated_period, read_period
-from bitnexus.node.proofs.decisions import net_amounts_of
 from bitnexus.node.proofs.disclosure import owner_of
 from bitnexus.node.proofs.make import StatementQuery, WithheldDateError
 from bitnexus.node.proofs.period_note import Cursor
@@ -51,11 +49,9 @@ from bitnexus.node.proofs.shapes import CURSOR_PATTERN, MAX_PAGE_ENTRIES, period
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
-    from bitnexus.consensus.accounts.results import Decision
     from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
     from bitnexus.node.api.messages.query import Query
     from bitnexus.node.api.messages.reply import Reply
-    from bitnexus.node.keys.access import Users
     from bitnexus.node.proofs.shapes import StatementPage
     from bitnexus.node.runtime.node import Node
 
@@ -63,8 +59,7 @@ _SHORT_CURSOR: Final = re.compile(CURSOR_PATTERN)
 DECISION_PARAMETERS: Final = (
     TextParam(
         "account",
-        "The account whose result to disclose. Defaults to the payer: the first debited account in"
-        " the token's scope, if there is one. A reversal has the payer of its original",
+        "The account whose resulting state to disclose. By default, the proof discloses no balance",
     ),
     ChoiceParam(
         "author",
@@ -80,14 +75,13 @@ STATEMENT_PARAMETERS: Final = (
     ChoiceParam(
         "by",
         ("time", "date"),
-        "`time` selects by recording time. `date` selects by booking date and takes only days. Its"
-        " proof discloses the account's whole history, unless it is `short`",
+        "`time` selects by recording time. `date` selects by booking date and takes only days",
     ),
     ChoiceParam(
         "short",
-        ("false", "true"),
-        "With `by=date`, `true` returns only the period's entries. Members attest the balances, and"
-        " that no entry is missing",
+        ("true", "false"),
+        "By booking date, `true` returns only the period's entries. Members attest the balances,"
+        " and that no entry is missing. `false` discloses the account's whole history",
     ),
     ChoiceParam(
         "balance_only", ("false", "true"), "`true` proves only the balance at `to`, or else now"
@@ -108,43 +102,22 @@ async def read_decision_proof(api: ApiContext, request: ApiRequest) -> Reply:
         detail = "the transaction is a record without a condition. Its proof is at /proofs/{id}"
         raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
     async with slot(api.pages, request, request.query.integer("timeout_ms")):
-        account = await _disclosed_account(api.node, receipt.id, allowed, scope)
+        account = await _disclosed_account(api.node, receipt.id, allowed) if allowed else None
         proof = await api.node.proving.decision(
             receipt, head.size, account, scope=scope, with_author=with_author
         )
     return await proof_reply(api, request, proof, head)
 
 
-async def _disclosed_account(
-    node: Node, operation_id: bytes, allowed: list[str], scope: Users | None
-) -> str | None:
+async def _disclosed_account(node: Node, operation_id: bytes, allowed: list[str]) -> str:
     decision = decode_decision((await node.lookup(operation_id)).decision or b"")
     owners = [name for name in map(owner_of, decision.results) if name is not None]
-    if not allowed:
-        is_transfer = isinstance(decision.operation.terms, Movement)
-        names = await _payers(node, decision) if is_transfer else owners
-        return next((name for name in names if scope is None or name in scope), None)
     named = [*owners, *(posting.account for posting in decision.postings)]
     named += await node.books.transfers.parties(decision)
     if (account := next((name for name in allowed if name in named), None)) is None:
         detail = f"{allowed[0]!r:.300} is not an account of this operation"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.account", detail)
     return account
-
-
-async def _payers(node: Node, decision: Decision) -> list[str]:
-    """Return the accounts that a transfer, a hold or a capture debits after netting, in order.
-
-    Any other follow-up has the payers of its original, because a refund debits the payee.
-    """
-    terms = decision.operation.terms
-    if isinstance(terms, FollowUp) and not (isinstance(terms, Capture) and decision.reason is None):
-        if not (original := (await node.lookup(terms.original)).decision):
-            return []
-        decision = decode_decision(original)
-    draw = decision.operation.terms.options.draw
-    debited = [one.account for one in net_amounts_of(decision.postings) if one.amount < 0]
-    return [*debited, *(draw.sources if draw else ())]
 
 
 async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
@@ -154,13 +127,12 @@ async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
     balance_only = query.choice("balance_only") == "true"
     if balance_only and from_us is not None:
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.from", "a balance has only `to`")
-    after, is_short = query.text("after"), query.choice("short") == "true"
+    after = query.text("after")
     if after is not None and query.optional_integer("size") is None:
         detail = "is required with `after`. Pass the `size` of the first page"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.size", detail)
     days = _days(query) if query.choice("by") == "date" else None
-    if is_short and days is None:
-        raise fault_error(ProblemKind.INVALID_REQUEST, "query.short", "needs `by=date`")
+    is_short = days is not None and query.choice("short") == "true"
     await barrier(api.node, request)
     size = await read_size(api, request, "size", began_s=began_s)
     head = await choose_head(api, request, size, least_size=size, began_s=began_s)

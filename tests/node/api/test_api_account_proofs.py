@@ -23,7 +23,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 async def test_transfer_proof_shows_one_balance(books, ledger):
     bank, ada, shop = await books.open()
     paid = await books.node.transfer(ada, shop, "19.99", "EUR")
-    for account, shown in [(None, (ada, "80.01")), (shop, (shop, "19.99"))]:
+    for account, shown in [(ada, (ada, "80.01")), (shop, (shop, "19.99"))]:
         proved = await ledger.decision_proof(paid.id, account=account)
         assert ("posted", 1) == (proved.outcome, proved.withheld_results)
         assert shown == (proved.state.account, str(proved.state.balance))
@@ -59,7 +59,7 @@ async def test_decline_needs_an_opt_in(books, ledger):
     decline = (await books.post("transfers", pay(ada, shop, "500"))).json()
     with pytest.raises(OutcomeError):
         await ledger.decision_proof(decline["id"])
-    proved = await ledger.decision_proof(decline["id"], allow=["declined"])
+    proved = await ledger.decision_proof(decline["id"], account=ada, allow=["declined"])
     assert ("insufficient_funds", "100.00") == (proved.reason, proved.facts["available"])
 
 
@@ -159,14 +159,14 @@ async def test_proof_by_booking_date_equals_the_statement(books, ledger):
         await node.capture(hold.id, amount="3", final=random.random() < 0.5, date=day())
     for since, until in [(None, None), ("2025-03-02", "2025-03-03"), ("2025-03-04", None)]:
         page = await anext(ledger.statement(ada, since=since, until=until))
-        proved = await ledger.statement_proof(ada, since=since, until=until, by="date")
+        proved = await ledger.statement_proof(ada, since=since, until=until, by="date", short=False)
         names = ("opening_balance", "opening_held", "closing_balance", "closing_held")
         assert [getattr(page, name) for name in names] == [getattr(proved, name) for name in names]
         assert [(row.transfer, row.date, row.balance) for row in page.rows] == [
             (str(one.id), one.date, one.state.balance) for one in proved.entries
         ]
         assert [row.held for row in page.rows] == [one.state.held for one in proved.entries]
-    proved = await ledger.balance_proof(ada, at="2025-03-03", by="date")
+    proved = await ledger.balance_proof(ada, at="2025-03-03", by="date", short=False)
     assert page.opening_balance == proved.closing_balance
     response = await books.get(f"accounts/{ada}/proof", by="date", to="2025-03-03T00:00:00Z")
     problem_of(response, 400, "invalid-request")
@@ -180,7 +180,9 @@ async def test_reports_and_proof_agree_on_a_hold_that_is_used_up_and_increased(b
     await node.increase(
         hold.id, postings=[(ada, "-4", "EUR"), (shop, "4", "EUR")], date="2025-05-03"
     )
-    assert 0 == (await ledger.balance_proof(ada, at="2025-05-31", by="date")).closing_held
+    assert (
+        0 == (await ledger.balance_proof(ada, at="2025-05-31", by="date", short=False)).closing_held
+    )
     report = await books.read("trial-balance", prefix=ada, at="2025-05-31", by="date")
     assert ["0.00"] == [one["held"] for one in report["accounts"]]
 
@@ -200,9 +202,9 @@ async def test_condition_on_another_account_stays_private(books):
     paid = await books.node.transfer(ada, shop, "1", "EUR", if_available={ada: {"min": "12.34"}})
     proof = await books.read(f"proofs/{paid.id}/decision", token="shop")
     assert proof["decision"]["operation"] is None
-    response = await books.get(f"accounts/{shop}/proof", token="shop", by="date")
+    response = await books.get(f"accounts/{shop}/proof", token="shop", by="date", short="false")
     assert "by recording time" in problem_of(response, 403, "forbidden")["detail"]
-    await books.read(f"accounts/{ada}/proof", token="ada", by="date")
+    await books.read(f"accounts/{ada}/proof", token="ada", by="date", short="false")
 
 
 async def test_days_by_recording_time_get_a_notice_if_the_dates_differ(books, monkeypatch):

@@ -58,8 +58,8 @@ async def test_short_proof_equals_the_whole_history_proof(books, ledger, monkeyp
             (ledger.statement_proof, {"since": since, "until": until}),
         ):
             for name in (shop, ada):
-                short = await prove(name, short=True, **query, **period)
-                assert claims(await prove(name, **query, **period)) == claims(short)
+                short = await prove(name, **query, **period)
+                assert claims(await prove(name, short=False, **query, **period)) == claims(short)
                 assert 2 <= len(short.attesters) <= short.member_count == 3
     assert (True, ["balance_never_held", "recorded_late"]) == (short.locked, list(short.warnings))
     out, entries = BytesIO(), []
@@ -114,7 +114,7 @@ async def test_other_members_do_not_sign_a_false_balance(books, monkeypatch):
 async def test_invalid_requests_are_refused(books):
     _, ada, _ = await books.open()
     path = f"accounts/{ada}/proof"
-    for query in ({"by": "time"}, {"after": "2025-03-01.1.0"}, {"after": "x", "size": 1}):
+    for query in ({"short": "no"}, {"after": "2025-03-01.1.0"}, {"after": "x", "size": 1}):
         problem_of(await books.get(path, **SHORT | query), 400, "invalid-request")
     problem_of(await books.get(path, token="shop", **SHORT), 403, "forbidden")
     problem_of(await books.get(path, size=1, **SHORT), 404, "not-found")

@@ -105,6 +105,6 @@ async def test_only_a_reopened_period_needs_a_slot_for_a_scan(books, monkeypatch
     async with AsyncExitStack() as busy:
         for source in range(2):
             await busy.enter_async_context(books.api.scans.take(source))
-        await books.read(path, by="date", **{"from": "2999-01-01"})
+        await books.read(path, by="date", short="false", **{"from": "2999-01-01"})
         refused = await books.get(path, timeout_ms=200, **APRIL | {"short": "false"})
     problem_of(refused, 503, "unavailable")

@@ -5,7 +5,7 @@ from contextlib import suppress
 from itertools import product
 from random import Random
 
-from bitnexus import DeclinedError
+from bitnexus import DeclinedError, PaymentError, RejectedError
 from bitnexus.node.proofs.decisions import OUTCOMES
 from bitnexus.node.protocol.input.operations import open_operation
 from bitnexus.testing import MemoryLedger
@@ -67,10 +67,9 @@ def _follow_ups(ledger, random, hold_id, postings, count, last):
 
 def _proofs(ledger, name):
     """Return the payer's proof, a proof without a balance, and a proof without its last result."""
-    own, bare = (
-        ledger.decision_proof(name, balance=balance, allow=OUTCOMES).document.decode()
-        for balance in (True, False)
-    )
+    own = bare = ledger.decision_proof(name, allow=OUTCOMES).document.decode()
+    with suppress(RejectedError, PaymentError):  # the operation does not affect Ada
+        own = ledger.decision_proof(name, account="ada", allow=OUTCOMES).document.decode()
     proof = json.loads(own)
     cut = edited(proof, "decision.results", proof["decision"]["results"][:-1])
     return [own, bare, json.dumps(cut)]

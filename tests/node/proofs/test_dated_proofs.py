@@ -103,8 +103,10 @@ def test_recorded_closing_balance_equals_the_balance_by_recording_time(memory_le
     for day in misdated_days(memory_ledger):
         actual = memory_ledger.balance_proof("ada", at=day)
         expected = None if actual.to_us is None else actual.closing_balance
-        balance = memory_ledger.balance_proof("ada", at=day, by="date")
-        statement = memory_ledger.statement_proof("ada", since=day, until=day, by="date")
+        balance = memory_ledger.balance_proof("ada", at=day, by="date", short=False)
+        statement = memory_ledger.statement_proof(
+            "ada", since=day, until=day, by="date", short=False
+        )
         assert expected == balance.recorded_closing_balance == statement.recorded_closing_balance
         found.add(expected)
     assert {0, None} < found

@@ -1,16 +1,18 @@
-"""A default proof discloses only the payer's state, and `balance=False` discloses no state."""
+"""A proof discloses only the balance and the entries that its request names."""
 
 import json
-from itertools import permutations
+import re
 from random import Random
 
+import httpx
 import pytest
 
-from bitnexus import DeclinedError, UsageError, verify_payment
+from bitnexus import DeclinedError, verify_payment
 from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.accounts.results import decode_result
 from bitnexus.node.proofs.decisions import OUTCOMES
 from bitnexus.node.proofs.disclosure import owner_of
+from tests.node.access_stage import bearer
 from tests.support.own_cluster import trusting
 
 SALE = [("ada", -10), ("shop", 9), ("fees", 1)]
@@ -32,8 +34,7 @@ def eur(postings, factor=1):
 def disclosed(ledger, operation_id, **options):
     """Return the accounts whose results are in the file, whatever the verifier reports."""
     proved = ledger.decision_proof(operation_id, allow=OUTCOMES, **options)
-    parts = json.loads(proved.document)["decision"]["results"]
-    owners = {owner_of(decode_result(bytes.fromhex(part))) for part in parts} - {None}
+    owners = owners_in(proved.document.decode())
     assert owners == {proved.discloses} - {None}
     return owners
 
@@ -67,75 +68,139 @@ def shuffled(seed):
     return Random(seed).sample(postings, len(postings))
 
 
-@pytest.mark.parametrize("postings", [*permutations(SALE), *map(shuffled, range(6))])
-def test_every_operation_discloses_the_payer_in_any_order_of_postings(ledger, postings):
-    payer = next(name for name, _ in postings if name in {"ada", "promo"})
-    with (
-        ledger.client(may=["read"], users=["shop", "fees"]) as payees,
-        ledger.client(may=["read"], users=["shop", "ada"]) as both,
-    ):
-        for one in every_operation(ledger, postings):
-            found = [disclosed(reader, one.id) for reader in (ledger, both, payees)]
-            assert [{payer}, {"ada"}, set()] == found, one.kind
-            assert set() == disclosed(ledger, one.id, balance=False), one.kind
+@pytest.mark.parametrize("postings", [SALE, *map(shuffled, range(3))])
+def test_every_operation_discloses_only_the_requested_account(ledger, postings):
+    with ledger.client(may=["read"], users=["shop", "ada"]) as scoped:
+        for transfer in every_operation(ledger, postings):
+            for reader in (ledger, scoped):
+                assert set() == disclosed(reader, transfer.id), transfer.kind
+                assert {"ada"} == disclosed(reader, transfer.id, account="ada"), transfer.kind
 
 
-def test_refund_to_a_second_source_does_not_disclose_that_source(ledger):
-    paid = ledger.transfer(["ada", "promo"], "shop", "7005", "EUR")
-    assert {"ada"} == disclosed(ledger, paid.id)
-    assert set() == disclosed(ledger, ledger.reverse(paid.id, amount="5").id)
+def test_amount_of_a_refund_is_proved_by_its_account_or_by_its_original(ledger):
+    paid = ledger.transfer("ada", "shop", "10", "EUR")
+    full = ledger.reverse(paid.id)
+    (amount,) = ledger.decision_proof(full.id, account="ada").net_amounts
+    assert ("ada", 10) == (amount.account, amount.amount)
+    original = ledger.decision_proof(ledger.decision_proof(full.id).operation["original"])
+    assert {"ada": -10, "shop": 10} == {net.account: net.amount for net in original.net_amounts}
+    part = ledger.reverse(ledger.transfer("ada", "shop", "10", "EUR").id, amount="4")
+    proved = ledger.decision_proof(part.id)
+    assert {"ada": 4, "shop": -4} == {net.account: net.amount for net in proved.net_amounts}
 
 
-def test_decline_discloses_only_the_funds_of_the_payer(ledger):
+def test_decline_discloses_funds_only_on_request(ledger):
     paid = ledger.transfer("ada", "shop", "10", "EUR")
     ledger.transfer("shop", "bank", "7005", "EUR")
     subsidized = eur([("ada", -1), ("promo", -9000), ("shop", 9001)])
-    for short, shown, decline in [
-        ("ada", {"ada"}, declined(ledger.transfer, postings=eur(SALE[::-1], 1000))),
-        ("ada", {"ada"}, declined(ledger.transfer, ["ada"], "shop", "9000", "EUR")),
-        ("promo", set(), declined(ledger.transfer, postings=subsidized)),
-        ("shop", set(), declined(ledger.reverse, paid.id)),
+    for short, decline in [
+        ("ada", declined(ledger.transfer, postings=eur(SALE[::-1], 1000))),
+        ("ada", declined(ledger.transfer, ["ada"], "shop", "9000", "EUR")),
+        ("promo", declined(ledger.transfer, postings=subsidized)),
+        ("shop", declined(ledger.reverse, paid.id)),
     ]:
-        assert shown == disclosed(ledger, decline)
         assert {short} == disclosed(ledger, decline, account=short)
-        assert set() == disclosed(ledger, decline, balance=False)
+        assert set() == disclosed(ledger, decline)
     assert set() == disclosed(ledger, declined(ledger.capture, "unknown"))
     assert set() == disclosed(ledger, declined(ledger.reverse, "itself", id="itself"))
 
 
-def test_other_operations_disclose_at_most_their_own_account(ledger):
+def test_other_operations_disclose_no_account(ledger):
     ledger.open_account("new", currency="EUR", id="open")
     ledger.update_account("new", floor="-1", id="update")
     ledger.lock_period("2020-01-01", id="lock")
-    for name, shown in {"open": {"new"}, "update": {"new"}, "lock": set()}.items():
-        assert (shown, set()) == (disclosed(ledger, name), disclosed(ledger, name, balance=False))
+    for name in ("open", "update", "lock"):
+        assert set() == disclosed(ledger, name)
+
+
+def test_declined_record_still_discloses_its_newest_record(ledger):
+    record = {"user_id": "ada", "kind": "note", "payload": 1}
+    first = ledger.record_transaction(**record)
+    decline = declined(ledger.record_transaction, **record, if_last=None)
+    assert {"last": str(first.id)} == ledger.decision_proof(decline, allow=OUTCOMES).facts
 
 
 def test_proof_without_a_balance_still_proves_the_payment(ledger):
     for amount in ({"amount": "5"}, {"up_to": "5"}):
         top_up = ledger.transfer("bank", "ada", currency="EUR", **amount)
-        proved = ledger.decision_proof(top_up.id, balance=False)
+        proved = ledger.decision_proof(top_up.id)
         paid = verify_payment(proved.document, "ada", "5", "EUR", cluster_id=proved.cluster_id)
         assert (top_up.id, None) == (str(paid.id), paid.state)
-    with pytest.raises(UsageError, match="only one of"):
-        ledger.decision_proof(top_up.id, account="ada", balance=False)
 
 
 def test_commands_name_the_disclosed_balance(served, command, tmp_path):
     _, ada, shop = served.open()
     with served.ledger() as ledger:
         ledger.transfer(postings=eur([(shop, 5), (ada, -5)]), id="sale")
+        ledger.reverse(ledger.transfer(ada, shop, "1", "EUR").id, id="refund")
         bounds = {ada: {"min": "1"}}
         ledger.transfer(shop, ada, currency="EUR", up_to="all", if_available=bounds, id="payout")
-    for option, account in {"": ada, f"--account {shop}": shop, "--no-balance": None}.items():
+    for option, account in {"": None, f"--account {shop}": shop}.items():
         text = f"discloses the balance of {account}." if account else "no account's balance."
         file = tmp_path / f"{account}.json"
         assert text in command(f"proof get sale {option} --out {file}").stdout
         assert text in command(f"proof get sale {option} --json").stderr
-        assert text in command(f"proof verify {file} {trusting(file)}").stdout
-        assert (
-            account == command(f"proof verify {file} {trusting(file)} --json").document["discloses"]
-        )
+        verify = f"proof verify {file} {trusting(file)}"
+        assert text in command(verify).stdout
+        assert account == command(f"{verify} --json").document["discloses"]
     caveats = f"can reveal a balance. Its conditions reveal bounds on the balance of {ada}."
-    assert caveats in command("proof get payout --no-balance").stdout
-    command(f"proof get sale --no-balance --account {ada}", code=ExitCode.USAGE)
+    assert caveats in command("proof get payout").stdout
+    assert "add the proof of the original" in command("proof get refund").stdout
+    assert "--account" in command("proof get sale --no-balance", code=ExitCode.USAGE).error
+
+
+SECRET = "Oncology clinic"
+REQUESTS = {
+    "route": ["proofs/{ada}:top-up/decision", "accounts/{ada}/proof?by=date&to=2020-03-31"],
+    "command": [
+        "proof get {ada}:top-up --out",
+        "balance {ada} --proof",
+        "balance {ada} --at 2020-03-31 --proof",
+        "statement {ada} --from 2020-03-01 --to 2020-03-31 --proof",
+    ],
+    "python": [
+        lambda ledger, ada: ledger.decision_proof(f"{ada}:top-up"),
+        lambda ledger, ada: ledger.balance_proof(ada),
+        lambda ledger, ada: ledger.balance_proof(ada, at="2020-03-31", by="date"),
+        lambda ledger, ada: ledger.statement_proof(ada, until="2020-03-31", by="date"),
+    ],
+}
+WHOLE_HISTORY = {
+    "route": "accounts/{ada}/proof?by=date&to=2020-03-31&short=false",
+    "command": "balance {ada} --at 2020-03-31 --whole-history --proof",
+    "python": lambda ledger, ada: ledger.balance_proof(ada, by="date", short=False),
+}
+
+
+@pytest.mark.parametrize("interface", REQUESTS)
+def test_default_proof_has_no_other_memo_or_balance(served, command, tmp_path, interface):
+    bank, ada, shop = served.open()
+
+    def fetch(request):
+        if interface == "python":
+            return request(ledger, ada).document.decode()
+        if interface == "route":
+            url = f"{served.url}/api/v1/ledger/{request.format(ada=ada)}"
+            response = httpx.get(url, headers=bearer(served.tokens["admin"]), trust_env=False)
+            return response.raise_for_status().text
+        file = tmp_path / "proof"
+        file.unlink(missing_ok=True)
+        command(f"{request.format(ada=ada)} {file}")
+        return file.read_text()
+
+    with served.ledger() as ledger:
+        ledger.transfer(bank, ada, "50", "EUR", id=f"{ada}:top-up", date="2020-03-02")
+        ledger.transfer(ada, shop, "1", "EUR", memo=SECRET, date="2020-06-01")
+        payment, *of_ada = map(fetch, REQUESTS[interface])
+        assert SECRET.encode().hex() in fetch(WHOLE_HISTORY[interface])
+    assert set() == owners_in(payment)
+    for text in of_ada:
+        assert owners_in(text) <= {ada}
+        assert SECRET.encode().hex() not in text
+
+
+def owners_in(text):
+    """Return the accounts whose results are anywhere in a proof."""
+    lists = map(json.loads, re.findall(r'"results":(\[.*?\])', text))
+    results = [decode_result(bytes.fromhex(part)) for parts in lists for part in parts]
+    return set(map(owner_of, results)) - {None}

@@ -22,7 +22,7 @@ const SHAPES: Record<string, Record<string, string>> = {
   Trust: TRUST,
   ExpectedDecision: { ...TRUST, "allow?": "string[]", "signed_by?": "hash[]" },
   ExpectedPayment: { ...TRUST, account: "string", amount: "string", currency: "string", "reference?": "string", "hold?": "document", "signed_by?": "hash[]" },
-  DecisionProofRequest: { "account?": "string", "balance?": "boolean", "author?": "boolean", "allow?": "string[]", "policy?": "Policy" },
+  DecisionProofRequest: { "account?": "string", "author?": "boolean", "allow?": "string[]", "policy?": "Policy" },
   BalanceProofRequest: { "at?": "string", ...ACCOUNT_PROOF },
   StatementProofRequest: { "from?": "string", "to?": "string", ...ACCOUNT_PROOF },
 };

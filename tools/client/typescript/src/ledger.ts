@@ -266,7 +266,7 @@ export class Ledger {
     yield* followEvents(this.#nodes, `${BASE}events`, checked(query, "EventsQuery", "query"), checked(options, "CallOptions", "options"));
   }
 
-  /** Fetches and verifies the proof of a transfer or of another operation. By default, it discloses the payer's balance. */
+  /** Fetches and verifies the proof of a transfer or of another operation. It discloses no balance, except that of `account`. */
   async decisionProof(id: string, request: proofs.DecisionProofRequest = {}, options?: CallOptions): Promise<proofs.ProvedDecision> {
     return proveDecision(this.#nodes, this.#begin(options), id, checked(request, "DecisionProofRequest", "request"));
   }

@@ -17,12 +17,11 @@ const BASE = "/api/v1/ledger/";
 const DAY_US = 86_400_000_000;
 
 export async function proveDecision(nodes: Nodes, call: Call, id: string, request: DecisionProofRequest): Promise<ProvedDecision> {
-  const { account, balance = true, author = false, allow = [], policy } = request;
-  if (account !== undefined && !balance) throw new UsageError("specify only one of `account` and `balance: false`");
+  const { account, author = false, allow = [], policy } = request;
   const uuid = idToUuid(id);
   const read = (proof: { id?: string; decision?: { results?: unknown } }, text: string) => {
     expectMatch(proof.id === uuid && Array.isArray(proof.decision?.results)); // the verifier binds `id`
-    return balance ? text : withoutBalance(text);
+    return account === undefined ? withoutBalance(text) : text;
   };
   const query = { account, ...(author && { author }), ...(await policyQuery(nodes, policy)) };
   const document = await nodes.send({ path: `${BASE}proofs/${uuid}/decision`, query, read }, call);
@@ -39,7 +38,7 @@ export async function proveAccount(
   nodes: Nodes, call: Call, account: string, request: StatementProofRequest & { balance_only: boolean },
 ): Promise<ProvedStatement> {
   const { policy, at_index, ...period } = request;
-  const { from, to, by = "time", short = false } = period;
+  const { from, to, by = "time", short = by === "date" } = period;
   if (short && by !== "date") throw new InvalidContentError("request.short", 'a short proof selects by booking date. Pass by: "date"');
   const [path, size] = [`${BASE}accounts/${pathSegment(account)}/proof`, at_index === undefined ? undefined : at_index + 1];
   const { quorum, ...witnesses } = await policyQuery(nodes, policy); // only the first page needs cosignatures
@@ -50,8 +49,8 @@ export async function proveAccount(
     document += `${text.replaceAll("\n", "")}\n`;
     return page;
   };
-  let page = await nodes.send({ path, query: { ...period, size, quorum, ...witnesses }, read }, call);
-  while (page.next) page = await nodes.send({ path, query: { ...period, size: page.size, quorum, after: page.next, consistency: "local" }, read }, call);
+  let page = await nodes.send({ path, query: { ...period, short, size, quorum, ...witnesses }, read }, call);
+  while (page.next) page = await nodes.send({ path, query: { ...period, short, size: page.size, quorum, after: page.next, consistency: "local" }, read }, call);
 
   const proved = await verifyStatement(document, trustOf(nodes, policy)).catch((error) => blameNode(error, call));
   const isSamePeriod = by === "date"

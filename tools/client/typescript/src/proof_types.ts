@@ -32,10 +32,8 @@ export type ExpectedPayment = Trust & NetAmount & {
 };
 
 export interface DecisionProofRequest {
-  /** The account whose state to disclose. The default is the payer. */
+  /** The account whose state to disclose. By default, the proof discloses no balance. */
   account?: string;
-  /** If false, the proof discloses no account's state. */
-  balance?: boolean;
   /** If true, the proof also discloses the name of the token that sent the request. Needs a token without a scope. */
   author?: boolean;
   allow?: Outcome[];
@@ -45,7 +43,7 @@ export interface DecisionProofRequest {
 interface AccountProofRequest {
   /** Selects by recording time, which is the default, or by booking date. */
   by?: "time" | "date";
-  /** By booking date, includes only the period instead of the account's whole history. */
+  /** By booking date, the proof includes only the period. If false, it discloses the account's whole history. */
   short?: boolean;
   /** Ignores all later blocks. */
   at_index?: number;

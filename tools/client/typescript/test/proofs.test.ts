@@ -35,18 +35,24 @@ async function proxied(t: TestContext, query: Record<string, string>, edit = (te
   return new Ledger({ urls: [`http://127.0.0.1:${(server.address() as AddressInfo).port}`], cluster_id });
 }
 
-test("a proof discloses the payer, the chosen account or no account", async () => {
-  for (const [request, account] of [[{}, ada], [{ account: shop }, shop], [{ balance: false }, null]] as const) {
+test("a proof discloses no account unless the request names it", async () => {
+  for (const [request, account] of [[{}, null], [{ account: shop }, shop], [{ account: ada }, ada]] as const) {
     const { document } = await ledger.decisionProof("sale", request);
     assert.equal((await verifyPayment(document, { cluster_id, ...payment })).discloses, account);
     assert.equal(JSON.parse(document).decision.results.length, account ? 1 : 0);
   }
 });
 
+test("a proof has no balance that a node added, and no entry outside its period", async (t) => {
+  assert.equal((await (await proxied(t, { account: ada })).decisionProof("sale")).discloses, null);
+  const april = await ledger.statementProof(ada, { by: "date", from: "2020-04-01", to: "2020-04-30" });
+  assert.deepEqual([april.short, JSON.parse(april.document).blocks], [true, []]);
+});
+
 test("a proof discloses the author only on request, and only to a token without a scope", async () => {
   assert.equal((await ledger.getTransfer("sale")).author, "admin");
   assert.equal((await ledger.decisionProof("sale")).author, null);
-  const { document } = await ledger.decisionProof("sale", { author: true, balance: false, policy });
+  const { document } = await ledger.decisionProof("sale", { author: true, policy });
   assert.equal((await verifyPayment(document, { cluster_id, ...payment })).author, "admin");
   const forged = document.replace(Buffer.from("admin").toString("hex"), Buffer.from("alice").toString("hex"));
   await assert.rejects(verifyDecision(forged, { cluster_id }), { name: "ProofError", field: "author" });
@@ -80,7 +86,7 @@ test("a scoped token gets only its own balance", async () => {
 
 test("a majority signs each page of each kind of statement", async (t) => {
   const paged = await proxied(t, { limit: "2" });
-  for (const request of [{}, { by: "date" }, { by: "date", short: true }] as const) {
+  for (const request of [{}, { by: "date" }, { by: "date", short: false }] as const) {
     const proved = await paged.statementProof(ada, { ...request, policy });
     assert.deepEqual([proved.document.trim().split("\n").length, proved.closing_held], [2, "7.00"]);
     assert.ok(proved.head.cosigners.length >= 2);
@@ -95,7 +101,7 @@ test("a balance is selected by a time, a day or a block", async () => {
   for (const at of ["0001-01-01", "2020-03-31", "2020-03-31t10:00:00.1234567+05:30", "2020-03-31T10:00:00.5z", "2999-12-31", "9999-12-31"]) {
     assert.equal((await ledger.statementProof(shop, { from: at, to: at })).closing_balance, "0.00");
   }
-  const march = await ledger.balanceProof(shop, { at: "2020-03-31", by: "date" });
+  const march = await ledger.balanceProof(shop, { at: "2020-03-31", by: "date", short: false });
   assert.deepEqual([march.closing_balance, march.recorded_closing_balance], ["5.00", "0.00"]);
 });
 
@@ -108,7 +114,7 @@ test("a forged proof and a valid proof of something else are rejected", async (t
     [{ to: "2020-03-31" }, (node) => node.balanceProof(shop)],
     [{ from: "2020-03-31" }, (node) => node.statementProof(shop, { by: "date" })],
     [{ by: "date" }, (node) => node.balanceProof(shop)],
-    [{ short: "false" }, (node) => node.statementProof(shop, { by: "date", short: true })],
+    [{ short: "false" }, (node) => node.statementProof(shop, { by: "date" })],
     [{ size: "" }, (node) => node.balanceProof(shop, { at_index: index })],
   ];
   for (const [query, call] of lies) await assert.rejects(call(await proxied(t, query)), { name: "NotProvedError" }, JSON.stringify(query));
@@ -146,5 +152,5 @@ test("files in other encodings pass, and invalid arguments are named", async () 
   await assert.rejects(verifyDecision(JSON.parse(document), { cluster_id }), { field: "document" });
   await assert.rejects(verifyStatement(document, { cluster_id }), { name: "ProofError", field: "format" });
   await assert.rejects(ledger.decisionProof("sale", { account: undefined }), { field: "request.account" });
-  await assert.rejects(ledger.decisionProof("sale", { account: ada, balance: false }), { name: "UsageError" });
+  await assert.rejects(ledger.decisionProof("sale", { balance: false } as never), { name: "InvalidContentError" });
 });
