@@ -3,6 +3,7 @@
 import pytest
 from playwright.sync_api import expect
 
+from bitnexus.node.protocol.outcomes import HealthSummary, VerdictState
 from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import guarded, write_clients
 from tests.support.loop_thread import LoopThread
@@ -21,6 +22,7 @@ def guard(tmp_path):
 
     with LoopThread() as thread:
         server, _ = thread.enter(guarded(tmp_path))
+        server.service.api.node.verdict = HealthSummary(VerdictState.HEALTHY, "Healthy")
         yield server.url, lambda *names: thread.run(let_in(*names))
 
 
