@@ -297,15 +297,17 @@ def _basis_text(proved: ProvedStatement) -> str:
 
 
 def _lock_text(proved: ProvedStatement) -> str:
+    if not proved.short:
+        return (
+            "A whole-history proof cannot show that a period is closed, or that it stayed closed. "
+            "Request a short proof for that."
+        )
     if proved.lock is None or not proved.locked:
         return "The period can still change: the proof shows no lock that covers it."
-    text = (
+    return (
         f"The period was closed: block {proved.lock.index} locked the dates through "
         f"{proved.lock.through}. It can change only if that lock is lifted."
     )
-    if proved.short or "changed_after_lock" in proved.warnings:
-        return text
-    return f"{text} The proof does not show whether the period changed after an earlier lock."
 
 
 def print_verdict(sentence: str, proved: Proved, *, is_known: bool) -> None:

@@ -71,8 +71,6 @@ class BookingOrder:
         self._opening_balance = 0
         self._opening_holds: Counter[bytes] = Counter()
         self._within: list[Booked] = []
-        self._last_place = (0, 0)
-        """The place of the newest entry that is booked in or before the period."""
 
     def add(
         self, field: str, disclosed: Disclosed, date: str | None, block: Block, position: int
@@ -94,9 +92,8 @@ class BookingOrder:
             raise ProofError(field, f"version {state.version} does not disclose its booking date")
         if date > self._last:
             return False
-        self._last_place = block.index, position
         lock = self._first_lock
-        if lock and date <= lock.through and self._last_place > (lock.index, lock.position):
+        if lock and date <= lock.through and (block.index, position) > (lock.index, lock.position):
             self.overridden_lock = lock
         terms = operation.terms
         hold_id = terms.original if isinstance(terms, FollowUp) else operation.id
@@ -126,12 +123,6 @@ class BookingOrder:
     def recorded_closing_balance(self, through_us: int) -> int | None:
         """Return the actual balance at the period's end, if the period ended by `through_us`."""
         return self._recorded_closing if day_of(through_us) > self._last else None
-
-    def is_locked_by(self, lock: ProvedLock | None) -> bool:
-        """Return True if the lock covers the period, and no later entry has changed the period."""
-        if lock is None:
-            return False
-        return self._last <= lock.through and self._last_place < (lock.index, lock.position)
 
 
 def booking_date(disclosed: Disclosed, timestamp_us: int) -> str | None:

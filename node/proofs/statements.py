@@ -133,8 +133,8 @@ class ProvedStatement:
     lock: ProvedLock | None = None
     """A lock that the proof contains. Unless `short`, the holder can omit or replace it."""
     locked: bool = False
-    """True if `lock` covers `to_date`, and no entry after it is booked on or before that day.
-    The period may have changed after an earlier lock, so also check `warnings`."""
+    """True if members attest that `lock` is in force and covers `to_date`, which needs a short
+    proof. The warning `changed_after_lock` reports a change after an earlier lock."""
     recorded_balance: Decimal | None = None
     """By booking date, the account's actual balance at the head, which counts all dates."""
     warnings: dict[str, str] = dataclass_field(default_factory=dict)
@@ -375,7 +375,6 @@ class StatementVerifier:
             closing_held=closing.held,
             closing=closing,
             lock=self._lock,
-            locked=self._order.is_locked_by(self._lock),
             recorded_balance=ProvedBalance.of(newest).balance,
             recorded_closing_balance=None
             if at_end is None

@@ -127,7 +127,7 @@ export async function checkStatement(given, clusterId, { policy } = {}) {
       ? step("Members attest the balances", () => statement.finishShort())
       : step("No later entry is missing", () => statement.finish()));
     const title = isShort ? "Members attest which lock is in force" : "The period is computed from the account's whole history";
-    if (described.by === "date") await step(title, () => [lockText(described, warnings)]);
+    if (described.by === "date") await step(title, () => [lockText(described)]);
     return { summary: summaryOf(described), warnings, statement: described, head: { ...describeHead(statement.head), signer: statement.signer } };
   });
 }
@@ -171,10 +171,10 @@ function summaryOf({ by, balance_only: isBalance }) {
   return "The proof is valid: this statement is complete through the time shown";
 }
 
-function lockText({ lock, locked, short }, warnings) {
+function lockText({ lock, locked, short }) {
+  if (!short) return "A whole-history proof cannot show that a period is closed, or that it stayed closed. Request a short proof for that.";
   if (!locked) return "The period can still change: the proof shows no lock that covers it.";
-  const text = `The period was closed: block ${lock.index} locked the dates through ${lock.through}. It can change only if that lock is lifted.`;
-  return short || warnings.changed_after_lock ? text : `${text} The proof does not show whether the period changed after an earlier lock.`;
+  return `The period was closed: block ${lock.index} locked the dates through ${lock.through}. It can change only if that lock is lifted.`;
 }
 
 /** Serialize a field of a page with sorted keys, for comparison. */
@@ -378,7 +378,6 @@ class Statement {
       opening_balance: opening.balance, opening_held: opening.held, closing_balance: closing.balance, closing_held: closing.held,
       entries: entries.map(describeEntry),
       lock: describeLock(lock),
-      locked: this.order.isLockedBy(lock),
       recorded_balance: formatUnits(balance, decimals),
       recorded_closing_balance: atEnd === null ? null : formatUnits(atEnd, decimals),
       warnings: {

@@ -24,8 +24,6 @@ class BookingOrder {
     this.openingHolds = new Map();
     this.within = [];
     this.recordedRange = [0n, 0n];
-    /** The place of the newest entry that is booked in or before the period. */
-    this.lastPlace = { index: 0n, position: 0n };
   }
 
   /** Add the account's next version. */
@@ -39,7 +37,6 @@ class BookingOrder {
     if (!state.amount && !change) return;
     if (!isDay(date)) fail(field, `Version ${state.version} does not disclose its booking date.`);
     if (date > this.last) return;
-    this.lastPlace = entry;
     if (this.firstLock && date <= this.firstLock.through && isBefore(this.firstLock, entry)) this.overriddenLock = this.firstLock;
     const hold = operation.terms.original ?? operation.id;
     if (date >= this.first) this.within.push({ date, hold, change, entry });
@@ -72,11 +69,6 @@ class BookingOrder {
   /** Return the actual balance at the period's end if the period ended by the time `through`, and otherwise null. */
   recordedClosingBalance(through) {
     return dayOf(through) > this.last ? this.recordedClosing : null;
-  }
-
-  /** Return true if the lock covers the period, and no later entry has changed the period. */
-  isLockedBy(lock) {
-    return lock !== null && this.last <= lock.through && isBefore(this.lastPlace, lock);
   }
 }
 

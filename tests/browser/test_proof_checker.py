@@ -243,7 +243,7 @@ def test_a_cosigned_proof_from_the_explorer_satisfies_the_checker(page, cluster,
 
 
 def test_statement_by_booking_date_is_shown_with_its_lock(checker):
-    give(checker, lines(by_date(DATED, *NOVEMBER, lock="lock", size=6)), DATED.cluster_id.hex())
+    give(checker, lines(short(DATED, *NOVEMBER, lock="lock", size=6)), DATED.cluster_id.hex())
     for name, text in [
         ("Booked through", "2025-11-30"),
         ("Closing balance by booking date", "747.00 EUR"),
@@ -286,9 +286,9 @@ def test_month_that_changed_after_its_lock_is_not_green(checker, kind):
     )
 
 
-def test_whole_history_without_the_warning_claims_only_its_own_lock(checker):
+def test_whole_history_is_never_shown_as_closed(checker):
     give(checker, lines(by_date(DATED, *NOVEMBER, lock="lock", size=6)), DATED.cluster_id.hex())
-    expect(checker.locator(".verdict")).to_contain_text("not show whether the period changed after")
+    expect(checker.locator(".verdict")).to_contain_text("cannot show that a period is closed")
 
 
 def test_checker_shows_the_author_and_rejects_a_forged_name(checker):

@@ -26,7 +26,7 @@ MARCH = {"from": "2025-03-01", "to": "2025-03-31"}
 
 def claims(proved):
     names = ("opening_balance", "opening_held", "closing_balance", "closing_held", "entries")
-    names += ("recorded_balance", "through_us", "lock", "locked", "head")
+    names += ("recorded_balance", "through_us", "lock", "head")
     # Only the whole history shows the late entries before the period.
     warnings = proved.warnings | {"recorded_late": None}
     return {name: getattr(proved, name) for name in names} | {"warnings": warnings}

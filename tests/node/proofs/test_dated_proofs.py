@@ -44,19 +44,12 @@ def test_holder_who_moves_the_period_gets_the_true_balance_of_that_day(day, bala
     assert (balance, []) == (str(proved.closing_balance), proved.entries)
 
 
-@pytest.mark.parametrize(
-    ("last", "lock", "size", "is_locked"),
-    [
-        ("2025-11-30", "lock", 6, True),
-        ("2025-11-30", None, 6, False),
-        ("2025-12-01", "lock", 6, False),
-        (None, "lock", 6, False),
-        pytest.param("2025-11-30", "lock", 7, False, id="the holder omits the unlock"),
-        pytest.param("2025-11-14", "lock", 7, True, id="the late entry is after the period"),
-    ],
-)
-def test_period_is_locked_only_if_no_entry_follows_its_lock(last, lock, size, is_locked):
-    assert is_locked == verified(by_date(DATED, None, last, lock=lock, size=size)).locked
+@pytest.mark.parametrize("last", ["2025-11-14", "2025-11-30", "2025-12-01", None])
+@pytest.mark.parametrize("size", [6, 7])
+def test_whole_history_shows_its_lock_but_is_never_locked(last, size):
+    proved = verified(by_date(DATED, None, last, lock="lock", size=size))
+    assert "2025-11-30" == proved.lock.through
+    assert not proved.locked
 
 
 @pytest.mark.parametrize("name", TAMPERED)

@@ -1,6 +1,7 @@
 """A proof warns if its period changed after a lock had covered it."""
 
 import json
+from contextlib import suppress
 
 import pytest
 
@@ -13,7 +14,7 @@ from tests.node.proofs.short_cases import reopened_vectors
 from tests.support.own_cluster import trusting, verify_statement
 
 SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 40))]
-CAVEAT = "The proof does not show whether the period changed after an earlier lock."
+CAVEAT = "cannot show that a period is closed, or that it stayed closed"
 
 
 @pytest.fixture(scope="module")
@@ -57,9 +58,9 @@ def test_quick_seeds_have_whole_partial_and_no_changes():
 
 
 @pytest.mark.parametrize("short", [True, False])
-def test_adjusted_month_stays_locked_and_no_other_proof_warns(adjusted, short):
+def test_adjusted_month_warns_and_no_other_proof_does(adjusted, short):
     proved = prove(adjusted, short)
-    assert proved.locked
+    assert short == proved.locked
     assert "The period was first closed" in proved.warnings["changed_after_lock"]
     assert "changed_after_lock" not in prove(adjusted, short, "bob").warnings
     january = prove(adjusted, short, since="2026-01-01", until="2026-01-31")
@@ -108,6 +109,15 @@ def test_whole_history_warns_only_if_its_entries_follow_its_first_lock(adjusted)
     } == verdicts(prove(adjusted, short=False))
 
 
+@pytest.mark.parametrize("seed", SEEDS)
+def test_no_edit_of_a_changed_period_is_locked_without_the_warning(seed):
+    changed = [proved for proved, warning in generated(seed)[1] if warning]
+    for text in (text for proved in changed for text in holders_edits(proved).values()):
+        with suppress(ProofError):
+            edited = verify_statement(text)
+            assert not edited.locked or "changed_after_lock" in edited.warnings
+
+
 def test_command_prints_the_warning_or_what_a_whole_history_cannot_show(adjusted, tmp_path):
     file = tmp_path / "proof.jsonl"
     for short in (True, False):
@@ -116,7 +126,7 @@ def test_command_prints_the_warning_or_what_a_whole_history_cannot_show(adjusted
         result = run("proof", "verify", file, trusting(file))
         assert 0 == result.code
         assert f"WARNING: {proved.warnings['changed_after_lock']}" in result.stdout
-        assert CAVEAT not in result.stdout
+        assert short == (CAVEAT not in result.stdout)
         assert (
             proved.warnings
             == run("proof", "verify", file, trusting(file), "--json").document["warnings"]

@@ -64,7 +64,8 @@ def test_command_shows_warnings_references_and_the_recorded_balance(tmp_path, pr
     assert "invoice-2" in text
     assert (prove is short) == ("Attested by 1 of 2 members (node2)" in text)
     found = run("proof", "verify", file, trusting(file), "--json").document
-    assert ("0.37", True, 3) == (found["recorded_balance"], found["locked"], len(found["entries"]))
+    assert ("0.37", 3) == (found["recorded_balance"], len(found["entries"]))
+    assert (prove is short) == found["locked"]
     assert "never above 500.00 EUR" in found["warnings"]["balance_never_held"]
     file.write_text(lines(pages[:-1]), encoding="utf-8")
     truncated = run("proof", "verify", file, trusting(file))

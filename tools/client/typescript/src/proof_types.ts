@@ -170,6 +170,7 @@ export interface ProvedStatement extends Proved {
   /** In a whole-history proof that reaches beyond `to`, the actual balance at the end of that day in UTC. */
   recorded_closing_balance: string | null;
   lock: { through: string; index: number; time: string } | null;
+  /** True if members attest that `lock` is in force and covers `to`, which needs a short proof. */
   locked: boolean;
   /** The member that signed that no later entry exists. */
   attested_by: string | null;
