@@ -52,7 +52,10 @@ class RelayStatus(msgspec.Struct, frozen=True):
 
 
 class Relay:
-    """Delivers the transfers and account changes whose account names start with `prefix`."""
+    """Delivers the transfers and account changes whose account names start with `prefix`.
+
+    The balances of all other accounts are null.
+    """
 
     def __init__(
         self,
@@ -133,7 +136,9 @@ class Relay:
             if position >= next_position:
                 self._pending_since = block.timestamp
                 self._save(RelayPosition(block.index, block.hash, position))
-                await self._sender.deliver(webhook)
+                await self._sender.deliver(
+                    webhook.limited_to(self._prefix) if self._prefix else webhook
+                )
                 self._delivered += 1
                 next_position = position + 1
         self._pending_since = None

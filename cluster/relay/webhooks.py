@@ -34,6 +34,8 @@ _SHORT_FIELDS: Final = frozenset(
 )
 """The fields of `data` in the short form. The ledger limits each of them to 256 bytes or less."""
 _FIELDS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
+_POSTINGS: Final = msgspec.json.Decoder(list[dict[str, msgspec.Raw]])
+_NULL: Final = msgspec.Raw(b"null")
 
 
 class Webhook(NamedTuple):
@@ -48,6 +50,24 @@ class Webhook(NamedTuple):
         data = _FIELDS.decode(payload["data"])
         kept = {name: value for name, value in data.items() if name in _SHORT_FIELDS}
         return Webhook(self.id, msgspec.json.encode({**payload, "data": kept, "truncated": True}))
+
+    def limited_to(self, prefix: str) -> Webhook:
+        """Return the webhook with null for each balance of an account outside `prefix`."""
+        payload = _FIELDS.decode(self.body)
+        data = _FIELDS.decode(payload["data"])
+        for name in ("postings", "released"):
+            if name in data:
+                postings = [_blanked(posting, prefix) for posting in _POSTINGS.decode(data[name])]
+                data[name] = msgspec.Raw(msgspec.json.encode(postings))
+        return Webhook(self.id, msgspec.json.encode({**payload, "data": _blanked(data, prefix)}))
+
+
+def _blanked(fields: dict[str, msgspec.Raw], prefix: str) -> dict[str, msgspec.Raw]:
+    """Blank the amounts of a posting or a decline if its `account` is outside `prefix`."""
+    account = msgspec.json.decode(fields.get("account", _NULL))
+    if account is None or account.startswith(prefix):
+        return fields
+    return fields | dict.fromkeys(fields.keys() & {"balance", "held", "available"}, _NULL)
 
 
 class ReceiverGoneError(Exception):

@@ -49,7 +49,11 @@ def relay_command(
         ),
     ] = 0,
     prefix: Annotated[
-        str, typer.Option(metavar="TEXT", help="Only accounts whose name starts with this text.")
+        str,
+        typer.Option(
+            metavar="TEXT",
+            help="Only the events and balances of accounts whose name starts with this text.",
+        ),
     ] = "",
     options: ClientOptions,
 ) -> None:

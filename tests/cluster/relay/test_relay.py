@@ -126,20 +126,39 @@ async def test_relay_outlasts_an_unreachable_cluster(tmp_path):
     assert (None, None) == (status.lag_blocks, status.lag_s)
 
 
-async def test_scope_and_prefix_select_the_webhooks(tmp_path):
+async def pay_in_every_way(node, payer, payee):
+    """Record each kind of transfer and follow-up."""
+    paid = await node.transfer(payer, payee, "3", "EUR", metadata={"balance": 1, "account": "x"})
+    await node.reverse(paid.id, amount="1")
+    hold = await node.transfer(payer, payee, "9", "EUR", hold_s=600)
+    await node.increase(hold.id, amount="1")
+    await node.void(hold.id, amount="1")
+    await node.capture(hold.id, amount="5")
+    await node.transfer([payer], payee, currency="EUR", up_to="2")
+    with pytest.raises(DeclinedError):
+        await node.transfer(payer, payee, "1000", "EUR")
+
+
+async def test_prefix_hides_the_same_balances_as_a_scope(tmp_path):
     async with served_books(tmp_path) as books:
         _, ada, shop = await books.open()
-        await books.node.transfer(ada, shop, "3", "EUR")
-        url = str(books.http.base_url.join("/"))
-        for token, prefix, payer_balance in (("shop", "", None), ("admin", "shop", "97.00")):
+        first = (await books.node.transfer(ada, shop, "50", "EUR")).index + 1
+        await pay_in_every_way(books.node, ada, shop)
+        await pay_in_every_way(books.node, shop, ada)
+        await books.node.update_account(shop, metadata={"tier": 1})
+        url, sent = str(books.http.base_url.join("/")), {}
+        for token, prefix in (("shop", ""), ("admin", "shop"), ("admin", "")):
+            file = tmp_path / f"{token}-{prefix}"
             async with (
                 LedgerClient(url, token=books.tokens[token]) as ledger,
-                running(ledger, tmp_path / token, prefix=prefix) as (relay, receiver),
+                running(ledger, file, prefix=prefix, from_index=first) as (_, receiver),
             ):
-                opening, payment = await receiver.next(), await receiver.next()
-                assert (await relay.status()).lag_blocks >= 1
-            assert (shop, "open") == (opening["account"], opening["kind"])
-            assert [payer_balance, "3.00"] == [one["balance"] for one in payment["postings"]]
+                sent[token, prefix] = events = [await receiver.next()]
+                while events[-1]["kind"] != "update":
+                    events.append(await receiver.next())
+    assert sent["shop", ""] == sent["admin", "shop"]
+    assert [None, "53.00"] == [line["balance"] for line in sent["admin", "shop"][0]["postings"]]
+    assert ["47.00", "53.00"] == [line["balance"] for line in sent["admin", ""][0]["postings"]]
 
 
 async def test_declined_follow_up_of_an_unknown_transfer_reaches_only_unrestricted_relays(tmp_path):
