@@ -129,8 +129,8 @@ def _make_defaults_safe(component: dict[str, Any]) -> None:
     """Rewrite a struct's schema so that generated clients send only the fields that are set.
 
     openapi-typescript makes a property with a `default` required, so defaults become prose. Other
-    generators send null for a nullable property that is not set, and a null floor is an unlimited
-    overdraft. Nodes accept null for every removable field, but the schemas offer only "none".
+    generators send null for a nullable property that is not set, and nodes reject null for a
+    removable field.
     """
     properties = component.get("properties", {})
     is_request = component.get("additionalProperties") is False

@@ -86,12 +86,12 @@ def _body(raw: bytes, operation: terms.Operation, source: IdSource) -> dict[str,
                 kept["if_last"] = wanted.last and UUID(bytes=wanted.last)
         case terms.Open():
             body |= {"account": operation.user_id, "currency": wanted.currency}
-            body["decimals"], kept["floor"] = wanted.decimals, wanted.floor
+            body |= {"decimals": wanted.decimals, "floor": wanted.floor or "none"}
         case terms.Update():
             body["closed"] = wanted.closed
-            kept = {"floor": wanted.floor} if wanted.sets_floor else {}
+            body["floor"] = (wanted.floor or "none") if wanted.sets_floor else None
         case terms.LockPeriod():
-            kept = {"through": wanted.through}
+            body["through"] = wanted.through or "none"
         case _:
             body |= {"amount": wanted.amount, "postings": _lines(options.postings) or None}
             body |= {"final": None if options.final else False, "hold_s": options.hold_s}
@@ -127,12 +127,12 @@ def member_of(draft: Draft) -> dict[str, dict[str, Any]]:
 
 
 def _conditions_and_controls(options: terms.Options) -> dict[str, Any]:
-    """Return the fields that are set. None removes a ceiling or a freeze."""
+    """Return the fields that are set. "none" removes a ceiling or a freeze."""
     until_us = options.valid_until_us
     fields = {
         "if_available": {one.account: _bounds(one) for one in options.if_available} or UNSET,
-        "ceiling": options.ceiling,
-        "frozen": options.frozen,
+        "ceiling": "none" if options.ceiling is None else options.ceiling,
+        "frozen": "none" if options.frozen is None else options.frozen,
         "valid_until": UNSET if until_us is None else time_text(until_us),
     }
     return {name: value for name, value in fields.items() if value is not UNSET}

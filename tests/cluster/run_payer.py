@@ -23,7 +23,7 @@ def call(http, path, body=None):
 
 def pay(http, file):
     """Pay until the process is killed, and append each receipt to the file."""
-    call(http, "accounts", {"account": "bank", "currency": "JPY", "floor": None})
+    call(http, "accounts", {"account": "bank", "currency": "JPY", "floor": "none"})
     call(http, "accounts", {"account": "ada", "currency": "JPY"})
     with file.open("a", buffering=1) as receipts:
         for number in count(1):

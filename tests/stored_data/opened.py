@@ -52,11 +52,16 @@ class Served(httpx.Client):
         last_block = self.get(latest).json()
         changed = []
         for write in writes:
-            response = self.request(write["method"], write["path"], json=write["body"])
+            response = self.request(write["method"], write["path"], json=upgraded(write["body"]))
             place = f"{write['method']} {write['path']}"
             changed += differences(write, write | requests.outcome(response), place)
         assert not changed, "\n".join(changed)
         assert last_block["hash"] == self.get(latest).json()["hash"]
+
+
+def upgraded(body):
+    """Return a request of an earlier release in today's spelling."""
+    return body | {"floor": "none"} if body.get("floor", "0") is None else body
 
 
 @contextmanager

@@ -42,7 +42,7 @@ def records():
 
 def first_payment():
     return [
-        account("bank", floor=None),
+        account("bank", floor="none"),
         account("ada"),
         transfer(uuid(100), "bank", "ada", "100.00", date="2024-04-30"),
     ]
@@ -58,7 +58,7 @@ def payments():
     return [
         *first_payment(),
         *map(account, ("shop", "fees", "hotel")),
-        account("guest", floor=None),
+        account("guest", floor="none"),
         transfer(PAYMENT, "ada", "shop", "19.99", date="2024-06-03", **texts),
         ("POST", "transfers", {"key": "split", "postings": postings, "date": "2024-05-15"}),
         transfer(DECLINED, "ada", "shop", "1000.00"),

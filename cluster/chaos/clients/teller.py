@@ -90,6 +90,9 @@ class BankRequest(NamedTuple):
     def http(self) -> tuple[str, str, dict[str, Any]]:
         """The method, the path below the API's root, and the JSON body."""
         body = {"id": self.text_id or self.id, **self.fields}
+        for name in ("floor", "ceiling", "frozen", "through"):
+            if name in body and body[name] is None:
+                body[name] = "none"
         if "postings" in body:
             keys = "account", "amount", "currency"
             body["postings"] = [

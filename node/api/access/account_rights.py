@@ -282,7 +282,7 @@ def _needed_rights(operation: Operation) -> Iterator[_Need]:
         return
     sets_floor = isinstance(terms, Open) or terms.sets_floor
     if sets_floor and (terms.floor is None or terms.floor.startswith("-")):
-        action = "a negative or null floor creates money, so it"
+        action = "a floor that is negative or `none` creates money, so it"
         yield _Need(".floor", action, [_MANAGE, _TRANSFER | _ADMINISTER])
     if isinstance(terms, Open):
         yield _Need("", "opening an account", [_PAY, _MANAGE, _TRANSFER])

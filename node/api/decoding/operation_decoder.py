@@ -67,6 +67,12 @@ _AMOUNT_ADVICE: Final = (
     " round it"
 )
 _UNSIGNED: Final = "must be omitted. A dry run assumes them, and a signed request can be recorded"
+_REMOVABLE: Final = {
+    "open": ("floor",),
+    "update": ("floor", "ceiling", "frozen"),
+    "lock_period": ("through",),
+}
+"""The fields that "none" removes. Many serializers write null for a field that is not set."""
 _SINGLE_SHAPES: Final[dict[Any, type[Write]]] = {
     **MEMBER_SHAPES,
     **FOLLOW_UP_SHAPES,
@@ -264,6 +270,11 @@ def _read_member(text: bytes, kind: str | None, path: str) -> Requested:
 
 
 def _build(kind: str, new: Write, path: str) -> Requested:
+    for field in _REMOVABLE.get(kind, ()):
+        if getattr(new, field) is None:
+            advice = "send a day" if field == "through" else "omit the field if it is not set"
+            detail = f'must not be null: {advice}. To remove the restriction, send "none"'
+            raise fault_error(ProblemKind.INVALID_CONTENT, f"{path}.{field}", detail)
     try:
         draft = draft_of(kind, new)
     except InvalidTransactionError as error:

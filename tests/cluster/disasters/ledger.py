@@ -24,7 +24,7 @@ class Ledger:
 
     def open_accounts(self, machine):
         for name in ("bank", "shop"):
-            body = {"account": name, "currency": "JPY", "floor": None, "id": f"open-{name}"}
+            body = {"account": name, "currency": "JPY", "floor": "none", "id": f"open-{name}"}
             block_until(lambda body=body: self._write(machine, "accounts", body))
 
     def pay(self, machine, name=None, *, token=None):

@@ -56,7 +56,7 @@ async def post(cluster, at, form, *days, **query):
 async def test_lock_moves_only_forward(cluster, form):
     for at in range(3):
         assert 403 == await post(cluster, at, form, EARLIER)
-        assert 403 == await post(cluster, at, form, None)
+        assert 403 == await post(cluster, at, form, "none")
         assert 201 == await post(cluster, at, form, LOCKED)
     assert LOCKED == await in_force(cluster)
     assert 201 == await post(cluster, 0, form, LATER)

@@ -65,7 +65,7 @@ IN_SCOPE = [
     *((kind, {"original": "to-ada"}, PAYING) for kind in ("capture", "void", "reverse")),
     ("increase", {"original": "from-ada", "amount": "1"}, PAYING),
     ("open", NEW | {"keys": [KEY]}, OPENING),
-    ("open", NEW | {"floor": None}, CREATING),
+    ("open", NEW | {"floor": "none"}, CREATING),
     ("update", OWN | {"floor": "-0.01"}, CREATING),
     ("update", OWN | {"floor": "1", "closed": False}, CHANGING),
     ("update", OWN | {"keys": []}, KEYING),
@@ -86,7 +86,7 @@ OUT_OF_SCOPE = [
     ("increase", {"original": "to-ada", "amount": "1"}, PAYING),
     ("open", NEW | {"account": "shop-new"}, OPENING),
     ("update", {"account": "shop-new", "closed": True}, CHANGING),
-    ("lock_period", {"through": None}, "manage+administer"),
+    ("lock_period", {"through": "none"}, "manage+administer"),
     ("lock_period", {"through": "2001-01-01"}, "lock manage+administer"),
 ]
 

@@ -161,7 +161,7 @@ ACCOUNT_CALLS = [
     ("GET", "accounts/{account}", "accounts/ada", None, 200),
     ("GET", "accounts/{account}", "accounts/ada?at=2100-01-01&by=date", None, 200),
     ("GET", "accounts/{account}", "accounts/ghost", None, 404),
-    ("PATCH", "accounts/{account}", "accounts/shop", {"floor": None}, 200),
+    ("PATCH", "accounts/{account}", "accounts/shop", {"floor": "none"}, 200),
     ("PATCH", "accounts/{account}", "accounts/ada", {"closed": True}, 409),
     ("GET", "accounts/{account}/entries", "accounts/ada/entries", None, 200),
     ("GET", "accounts/{account}/statement", "accounts/ada/statement", None, 200),
@@ -218,7 +218,7 @@ async def ledger(tmp_path_factory):
             assert 201 == response.status_code, response.text
             return response.json().get("id")
 
-        await created("accounts", {"account": "bank", "currency": "EUR", "floor": None})
+        await created("accounts", {"account": "bank", "currency": "EUR", "floor": "none"})
         for name in ("ada", "shop"):
             await created("accounts", {"account": name, "currency": "EUR"})
         await created("transactions", {"user_id": "ada", "kind": "k", "payload": 1, "key": "k"})

@@ -33,7 +33,7 @@ def writes(bank, ada, shop):
     record = {"user_id": "order", "kind": "note", "payload": 1}
     return [
         ("POST accounts", {"account": "new", "currency": "EUR"}, 1),
-        ("PATCH accounts/{account}", {"frozen": None}, 1),
+        ("PATCH accounts/{account}", {"frozen": "none"}, 1),
         ("POST transfers", payment | {"hold_s": 600, "id": "hold"}, 1),
         ("POST transfers", pay(shop, ada, "1"), 1),  # a decline
         ("POST transfers/batch", {"transfers": [payment] * 20}, 20),

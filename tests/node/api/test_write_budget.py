@@ -49,7 +49,7 @@ async def books(tmp_path_factory):
     async with served_books(tmp_path_factory.mktemp("books")) as served:
         response = await send_operations(
             served,
-            *({"open": {"account": name, "currency": "EUR", "floor": None}} for name in NAMES),
+            *({"open": {"account": name, "currency": "EUR", "floor": "none"}} for name in NAMES),
             update(NAMES[0], metadata=ESCAPED),
             hold("ada-wide"),
             {"transfer": pay(*NAMES[:2], "900", id="ada-large", hold_s=900, metadata="x" * 60_000)},

@@ -106,7 +106,7 @@ async def test_lists_log_each_sensitive_member(books, logged, form):
     members = [
         {"transfer": pay(ada, shop, "1")},
         {"reverse": {"original": paid}},
-        {"update": {"account": ada, "frozen": "debits", "floor": None, "metadata": {"a": 1}}},
+        {"update": {"account": ada, "frozen": "debits", "floor": "none", "metadata": {"a": 1}}},
         {"lock_period": {"through": "2001-01-31"}},
     ]
     more = {"batch": {}, "groups": {"operations": [], "groups": [members]}}.get(form, {form: True})
