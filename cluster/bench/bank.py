@@ -17,6 +17,7 @@ import uvloop
 from bitnexus.cluster.bench.connection import make_post, split_response
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.stage import BATCH
+from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_texts
 from bitnexus.storage.sorted_runs import lazy_numpy as np
 
 if TYPE_CHECKING:
@@ -31,7 +32,10 @@ TRANSFERS_PATH: Final = "/api/v1/ledger/transfers"
 _BATCH_PATH: Final = f"{TRANSFERS_PATH}/batch?timeout_ms=50000"
 """After a restart of a large ledger, a batch can wait longer than the default timeout."""
 NAME: Final = "account-%07d"
-_TRANSFER: Final = f'{{"from":"{NAME}","to":"{NAME}","amount":"%02d.%02d","currency":"EUR"}}'
+_TRANSFER: Final = (
+    f'{{"id":"%s","from":"{NAME}","to":"{NAME}","amount":"%02d.%02d","currency":"EUR"}}'
+)
+_ID_LENGTH: Final = 36
 _NAMES: Final = 10**7
 _CENTS: Final = 10**4
 """The limits of the numbers in `_TRANSFER`."""
@@ -43,21 +47,24 @@ SCRIPT: Final = """\
 local function name(number) return string.format("account-%07d", number) end
 local accounts, shape = tonumber(os.getenv("BENCH_ACCOUNTS")), os.getenv("BENCH_SHAPE")
 local requests, sent = {}, 0
+local run = os.getenv("BENCH_ID"):sub(1, 24)
 function init()
   for number = 1, 20000 do
     local source = math.random(1, accounts - 1)
     local target = shape == "hot" and 0 or (source + math.random(1, accounts - 1)) % accounts
-    local body = string.format('{"from":"%s","to":"%s","amount":"%d.%02d","currency":"EUR"}',
-      name(source), name(target), math.random(1, 99), math.random(0, 99))
-    requests[number] = wrk.format("POST", nil, {["Content-Type"] = "application/json"}, body)
+    local body = string.format(
+      '{"from":"%s","to":"%s","amount":"%d.%02d","currency":"EUR","id":"%s%012x"}',
+      name(source), name(target), math.random(1, 99), math.random(0, 99), run, 0)
+    local text = wrk.format("POST", nil, {["Content-Type"] = "application/json"}, body)
+    requests[number] = text:sub(1, -15)
   end
 end
 function request()
-  sent = sent % #requests + 1
-  return requests[sent]
+  sent = sent + 1
+  return requests[sent % #requests + 1] .. string.format('%012x"}', sent)
 end
 """
-"""A wrk script for single transfers. BENCH_SHAPE is spread or hot."""
+"""A wrk script for single transfers. BENCH_SHAPE is spread or hot, and BENCH_ID is a new UUIDv7."""
 
 
 async def open_accounts(stage: Stage) -> None:
@@ -101,7 +108,8 @@ def transfer_requests(url: str, accounts: int, *, size: int = BATCH) -> Iterator
     random = np.random.default_rng()
     path = TRANSFERS_PATH if size == 1 else _BATCH_PATH
     # Writing digits into fixed columns takes a fifth of the time that formatting does.
-    zeros = np.frombuffer((_TRANSFER % (0, 0, 0, 0) + ",").encode(), np.uint8)
+    text = (_TRANSFER % ("x" * _ID_LENGTH, 0, 0, 0, 0) + ",").encode()
+    zeros, id_start = np.frombuffer(text, np.uint8), text.index(b"x")
     rows, digits = np.tile(zeros, (BATCH, 1)), np.flatnonzero(zeros == ord("0"))
 
     def choose() -> NDArray[np.int64]:
@@ -116,6 +124,8 @@ def transfer_requests(url: str, accounts: int, *, size: int = BATCH) -> Iterator
         for column in digits[::-1]:
             rest = numbers // 10
             rows[:, column], numbers = numbers - 10 * rest + ord("0"), rest
+        ids = "".join(uuid_texts(new_transaction_ids(BATCH))).encode()
+        rows[:, id_start : id_start + _ID_LENGTH] = np.frombuffer(ids, np.uint8).reshape(BATCH, -1)
         for batch in rows.reshape(BATCH // size, -1):
             text = batch[:-1].tobytes()
             yield make_post(url + path, text if size == 1 else b'{"transfers":[%b]}' % text)

@@ -28,6 +28,7 @@ def pay(http, file):
     with file.open("a", buffering=1) as receipts:
         for number in count(1):
             body = {"from": "bank", "to": "ada", "amount": str(number), "currency": "JPY"}
+            body["id"] = f"pay-{number}"
             receipts.write(json.dumps(call(http, "transfers", body).json()) + "\n")
 
 

@@ -89,7 +89,8 @@ def test_the_go_command_renames_every_model_that_clashes_with_a_constructor():
 @pytest.mark.ledger(nodes=1)
 def test_null_counts_as_an_omitted_body_only_if_the_body_is_optional(ledger_cluster, ledger):
     ledger.transfer("bank", "shop", "1", "EUR", id="order-1")
-    options = {"headers": {"content-type": "application/json"}, "trust_env": False, "timeout": 60}
+    headers = {"content-type": "application/json", "idempotency-key": "refund-1"}
+    options = {"headers": headers, "trust_env": False, "timeout": 60}
     for path, status in (("transfers/order-1/reverse", 201), ("transfers", 422)):
         url = f"{ledger_cluster.urls[0]}/api/v1/ledger/{path}"
         assert status == httpx.post(url, content="null\n", **options).status_code

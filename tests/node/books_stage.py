@@ -2,11 +2,14 @@
 
 import itertools
 import json
+import operator
 from contextlib import asynccontextmanager
+from uuid import uuid4
 
 import pytest_asyncio
 
 from bitnexus import LedgerClient
+from bitnexus.node.protocol.input.account_requests import FOLLOW_UP_SHAPES
 from bitnexus.node.protocol.rights import ALL_RIGHTS, Right
 from tests.node.access_stage import bearer
 from tests.support.http_servers import http_client
@@ -48,6 +51,8 @@ class Books:
         headers = bearer(self.tokens[token]) | (headers or {})
         if isinstance(body, str):
             headers["content-type"] = "application/json"
+        elif method == "POST" and "idempotency-key" not in map(str.lower, headers):
+            body = with_ids(path, body)
         content = {"content" if isinstance(body, str) else "json": body}
         return await self.http.request(method, path, params=query, headers=headers, **content)
 
@@ -79,6 +84,35 @@ class Books:
         if deposit:
             await self.node.transfer(bank, ada, deposit, "EUR")
         return bank, ada, shop
+
+
+def with_ids(path, body):
+    """Give each payment in the body of a POST a missing id, as the client libraries do."""
+    action = str(path).partition("?")[0].rpartition("/")[2]
+    if action in {"transfers", *FOLLOW_UP_SHAPES}:
+        return _with_id(body or {})
+    if action == "batch" and isinstance(body.get("transfers"), list | tuple):
+        return body | {"transfers": list(map(_with_id, body["transfers"]))}
+    if action == "operations" and "operations" in body and not body.get("dry_run"):
+        body = body | {"operations": _list_with_ids(body["operations"], body.get("atomic"))}
+        if "groups" in body:
+            body["groups"] = [_list_with_ids(group, is_group=True) for group in body["groups"]]
+    return body
+
+
+def _list_with_ids(members, is_group):
+    if members is None or not all(isinstance(member, dict) for member in members):
+        return members
+    named = [{kind: _with_id(body) for kind, body in member.items()} for member in members]
+    if not is_group:
+        return named
+    has_id = any(map(operator.eq, named, members))
+    return members if has_id else [*named[:1], *members[1:]]
+
+
+def _with_id(body):
+    is_named = not isinstance(body, dict) or {"id", "key", "signatures"} & body.keys()
+    return body if is_named else {"id": str(uuid4())} | body
 
 
 def pay(source, target, amount, **more):

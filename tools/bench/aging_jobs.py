@@ -16,6 +16,7 @@ from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, urljoin
+from uuid import uuid4
 
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.local.directory import free_ports
@@ -257,5 +258,5 @@ def _restore(option: str, subject: Subject) -> Cost:
         subject.run(f"node recover --unsafe --yes {option}", *paths)
         node = stack.enter_context(subject.running(data_dir))
         node.wait_ready()
-        node.post("transfers", PAYMENT)
+        node.post("transfers", {"id": str(uuid4()), **PAYMENT})
     return cost

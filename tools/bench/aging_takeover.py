@@ -12,6 +12,7 @@ import subprocess
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final
+from uuid import uuid4
 
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.stage import get, parse_metrics
@@ -110,7 +111,7 @@ def _take_over(
                 subject.run(f"node recover --unsafe --defer-audit {options} --data-dir", data_dir)
             node = stack.enter_context(subject.running(data_dir, **settings))
             node.wait_ready()
-            node.post("transfers", PAYMENT)
+            node.post("transfers", {"id": str(uuid4()), **PAYMENT})
         get(f"{node.url}{LEDGER_PATH}transfers/{last_id}")  # raises BenchError if it is lost
     return cost
 

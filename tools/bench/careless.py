@@ -24,7 +24,8 @@ _PAYOUT: Final = {
     "currency": "EUR",
     "metadata": {"invoice": "x" * 10_000},
 }
-_BATCH: Final = json.dumps({"transfers": [*[_PAYOUT] * 99, _PAYOUT | {"id": _DERIVED_ID}]}).encode()
+_IDS: Final = [*(f"0190a5d0-c8e2-7cc0-8a9b-{number:012}" for number in range(99)), _DERIVED_ID]
+_BATCH: Final = json.dumps({"transfers": [_PAYOUT | {"id": text} for text in _IDS]}).encode()
 _TIMEOUT_S: Final = 60
 _PATIENCE_S: Final = 0.002
 

@@ -21,6 +21,7 @@ from http import HTTPStatus
 from itertools import cycle, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
+from uuid import uuid4
 
 import httpx
 
@@ -133,7 +134,8 @@ def measure(configs: list[NodeConfig], live: int, turns: int) -> tuple[list[floa
                 before_s = cpu_s(with_children([pid]))
                 for secret in islice(secrets[side], _TURN_PAYMENTS):
                     headers = {"authorization": f"Bearer {secret}"}
-                    paid = http.post("/api/v1/ledger/transfers", json=_PAYMENT, headers=headers)
+                    body = {"id": str(uuid4()), **_PAYMENT}
+                    paid = http.post("/api/v1/ledger/transfers", json=body, headers=headers)
                     assert paid.status_code == HTTPStatus.CREATED, paid.text
                 used_s[side] += (cpu_s(with_children([pid])) - before_s) * (turn >= 0)
         return [one[2] for one in nodes], [1000 * one / turns / _TURN_PAYMENTS for one in used_s]

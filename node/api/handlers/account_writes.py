@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from bitnexus.consensus.transaction import transaction_id
-from bitnexus.node.api.decoding.idempotency_key import check_reuse, read_key
+from bitnexus.node.api.decoding.idempotency_key import read_key, reuse_error, with_key_id
 from bitnexus.node.api.decoding.operation_decoder import read_batch, read_operation, read_operations
 from bitnexus.node.api.handlers.reads import read_id, slot
 from bitnexus.node.api.handlers.submit import refuse_slowly_while_full, refused_batch
@@ -24,6 +24,7 @@ from bitnexus.node.api.messages.reply import Reply
 from bitnexus.node.books.account_views import Recorded, decline_error, lock_view, transfer_view
 from bitnexus.node.protocol.account_shapes import FailedTransfer
 from bitnexus.node.protocol.account_types import encode_exact
+from bitnexus.node.protocol.input.account_requests import FOLLOW_UP_SHAPES
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import Decided, Refusal, RefusalReason
 from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
 
 _OK: Final = 200
 _CREATED: Final = 201
+_PAYMENT_KINDS: Final = frozenset({"transfer", *FOLLOW_UP_SHAPES})
 
 
 async def open_account(api: ApiContext, request: ApiRequest) -> Reply:
@@ -127,13 +129,20 @@ async def _decide(api: ApiContext, request: ApiRequest, kind: str, **in_path: ob
     """Record the operation in a request body. Raises ProblemError if it has no outcome."""
     key = read_key(request.headers)
     await refuse_slowly_while_full(api)
-    requested = read_operation(request.body, kind, key, **in_path)
+    requested = read_operation(request.body, kind, **in_path)
+    if requested.has_id:
+        key = None
+    elif key is None:
+        _require_ids([requested], ", or send the header Idempotency-Key")
+    else:
+        timeout_s = request.query.integer("timeout_ms") / 1000
+        requested = await with_key_id(api.node, request.client.users, requested, key, timeout_s)
     call = WriteCall(api, request)
     (outcome,) = await call.record([requested])
     if isinstance(outcome, Refusal):
         outcome = await call.conflicts.explain(outcome, [requested])
-        if key is not None:
-            check_reuse([requested.raw], key, [outcome])
+        if key is not None and outcome.reason is RefusalReason.CONFLICT:
+            raise reuse_error(outcome)
         raise ProblemError(refusal_problem(outcome))
     return outcome
 
@@ -148,7 +157,20 @@ async def _read_list(
     async with api.bodies.to_read(api.node, len(request.body), request.source):
         read = await decode(request.body)
     api.bodies.note_read(len(request.body), sum(map(len, [read.members, *read.groups])))
+    if not read.is_atomic and not read.is_dry_run:
+        _require_ids(read.members)
+    for group in [read.members] if read.is_atomic else read.groups:
+        if not read.is_dry_run and not any(member.has_id for member in group):
+            _require_ids(group, ". One id is enough for a group")
     return read
+
+
+def _require_ids(members: Sequence[Requested], advice: str = "") -> None:
+    """Raise ProblemError for the first payment without an id, because its retry would pay again."""
+    for member in members:
+        if not member.has_id and member.kind in _PAYMENT_KINDS:
+            detail = 'is required, so that a retry cannot pay twice. Set `id`, such as "order-17"'
+            raise fault_error(ProblemKind.INVALID_CONTENT, f"{member.path}.id", detail + advice)
 
 
 def _list_reply(members: Sequence[Requested], results: Results, more: bytes = b"") -> Reply:

@@ -84,7 +84,7 @@ async def read_reply(
 def _decode(
     kind: str, fast: Requested | None, body: bytes, path: Mapping[str, str]
 ) -> Requested | None:
-    """Return None for an invalid request, or for signatures, which are verified in a task."""
+    """Return None for an invalid request or a missing id, or for signatures, which need a task."""
     try:
         if kind == "transfer":
             one = fast or read_operation(body, kind)
@@ -93,7 +93,7 @@ def _decode(
     except ProblemError:
         return None
     one.raw = one.content
-    return None if one.signatures else one
+    return one if one.has_id and not one.signatures else None
 
 
 def _is_allowed(authorizer: Authorizer, member: Requested) -> bool:

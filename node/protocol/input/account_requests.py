@@ -85,7 +85,7 @@ _AccountMetadata = Annotated[
 
 
 class Write(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Set `id` for safe retries. The default id is a UUIDv7."""
+    """Set `id` for safe retries. Over HTTP, a payment needs an id or an idempotency key."""
 
     id: _Id | None = None
     key: Annotated[str, _KEY] | None = None

@@ -10,6 +10,7 @@ from nacl.signing import SigningKey
 
 from bitnexus.consensus.accounts import operations as limits
 from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
+from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.protocol.batch_limits import MAX_BATCH_TRANSACTIONS
 from bitnexus.node.protocol.input.account_requests import (
     Booking,
@@ -20,6 +21,7 @@ from bitnexus.node.protocol.input.account_requests import (
 from bitnexus.node.protocol.input.operations import update_operation
 from bitnexus.node.protocol.input.signing import listed_signatures, sign_all
 from tests.node.api.route_cases import Case, Subjects
+from tests.node.books_stage import with_ids
 from tests.node.real_nodes import free_ports
 
 
@@ -91,6 +93,7 @@ async def fill(http, node):
     """Record the costly data, and return the subjects of the read requests."""
 
     async def post(path, body):
+        body = with_ids(path, body)
         response = await http.post(f"/api/v1/ledger/{path}?timeout_ms=60000", json=body)
         assert response.is_success, response.text
         return response.json()
@@ -196,6 +199,19 @@ def _reused_ids():
 
 def write_cases(cluster_id):
     """Return the cases of each route that is not a GET, by its operation id."""
+    return identified(_write_cases(cluster_id))
+
+
+def identified(cases):
+    """Give an id to each payment in the cases of some routes."""
+    paths = {route.operation_id: route.path for route in ROUTES}
+    return {
+        name: [case._replace(body=with_ids(paths[name], case.body)) for case in listed_cases]
+        for name, listed_cases in cases.items()
+    }
+
+
+def _write_cases(cluster_id):
     most = limits.MAX_BATCH_OPERATIONS
     draw = {"sources": WIDE[: limits.MAX_SOURCES], "to": PAYEE, "up_to": "all", "at_least": "0"}
     transfers = [

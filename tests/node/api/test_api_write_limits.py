@@ -14,7 +14,7 @@ from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 from tests.node.access_stage import bearer
 from tests.node.api.work_meter import STEP_BYTES, DecodeMeter
 from tests.node.api_fixture import problem_of
-from tests.node.books_stage import served_books
+from tests.node.books_stage import served_books, with_ids
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -40,7 +40,7 @@ async def books(tmp_path_factory):
 
 
 def post(books, path, body):
-    return books.http.post(path, json=body, headers=bearer(books.tokens["ada"]))
+    return books.http.post(path, json=with_ids(path, body), headers=bearer(books.tokens["ada"]))
 
 
 async def test_large_transfers_that_arrive_together_take_turns(books, monkeypatch):

@@ -84,7 +84,8 @@ async def stage(request, tmp_path_factory):
             await other.stop()
         server = await stack.enter_async_context(http_api(node, credentials=Credentials(config)))
         cases = read_cases(SUBJECTS) | costly_ledger.write_cases(node.cluster_id)
-        cases |= {name: [Case(body=one) for one in bodies] for name, bodies in LISTS.items()}
+        lists = {name: [Case(body=one) for one in bodies] for name, bodies in LISTS.items()}
+        cases |= costly_ledger.identified(lists)
         yield SimpleNamespace(server=server, tokens=tokens, cases=cases, has_quorum=has_quorum)
 
 

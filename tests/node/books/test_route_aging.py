@@ -84,7 +84,7 @@ async def add_subjects(http, ledger):
         response = await http.post(f"/api/v1/ledger/{path}?timeout_ms=60000", json=body)
         return response.raise_for_status().json()
 
-    await post("transfers/deposit-0/increase", {"hold_s": 600})
+    await post("transfers/deposit-0/increase", {"id": "longer", "hold_s": 600})
     late = {"from": PAYER, "to": old_ledger.FEES, "amount": "1", "currency": "EUR"}
     members = [{"transfer": late | {"id": f"late-{n}", "date": "9999-12-31"}} for n in range(2)]
     await post("operations", {"operations": members, "atomic": True})
@@ -95,7 +95,7 @@ async def add_subjects(http, ledger):
         searched="merchants:rare",
         name_lists=[[PAYER, old_ledger.FEES]],
         hold="deposit-0",
-        reversal=(await post("transfers/rare-0/reverse", {}))["id"],
+        reversal=(await post("transfers/rare-0/reverse", {"id": "refund"}))["id"],
         member="late-0",
         reference="rare-0",
         day=str(ledger.last_day - timedelta(1)),

@@ -14,6 +14,7 @@ from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.keys.access import ApiClient
 from bitnexus.node.protocol.rights import ALL_RIGHTS
 from bitnexus.node.system.limits.fair_scheduling import FairScheduler
+from tests.node.books_stage import with_ids
 
 ADMIN = ApiClient("admin", ALL_RIGHTS)
 
@@ -48,5 +49,7 @@ class Writes:
         line = parse_line(b"POST /api/v1/ledger/transfers?timeout_ms=60000 HTTP/1.1")
         sender = Sender()
         call = self._router.find(line)
-        self._batcher.join(sender, client, source, call, json.dumps(body).encode())
+        self._batcher.join(
+            sender, client, source, call, json.dumps(with_ids("transfers", body)).encode()
+        )
         return sender
