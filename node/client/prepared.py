@@ -83,6 +83,8 @@ class Prepared:
     key: str | None = None
     text_id: str | None = None
     """The text from which `id` is derived, if the write has a text id."""
+    reopen: bool = False
+    """True if a period lock may move back. Signatures do not cover this field."""
 
     def __post_init__(self) -> None:
         with validating():
@@ -114,7 +116,9 @@ class Prepared:
             raise UsageError("not a valid prepared request: save the file as UTF-8") from None
         except (*DECODE_ERRORS, ValueError) as error:
             raise UsageError(f"not a valid prepared request: {error}") from None
-        return cls(file.cluster_id, raw, *IdSource.of(file.request["id"], file.request.get("key")))
+        request = file.request
+        source = IdSource.of(request["id"], request.get("key"), reopen=request.get("reopen", False))
+        return cls(file.cluster_id, raw, *source)
 
     def to_json(self) -> str:
         """Return the text of the prepared file."""
@@ -173,7 +177,7 @@ class Prepared:
         )
 
     def _request(self) -> tuple[Any, dict[str, Any]]:
-        return request_of(self.raw, IdSource(self.key, self.text_id))
+        return request_of(self.raw, IdSource(self.key, self.text_id, self.reopen))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

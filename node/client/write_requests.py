@@ -91,7 +91,7 @@ def _body(raw: bytes, operation: terms.Operation, source: IdSource) -> dict[str,
             body["closed"] = wanted.closed
             body["floor"] = (wanted.floor or "none") if wanted.sets_floor else None
         case terms.LockPeriod():
-            body["through"] = wanted.through or "none"
+            body |= {"through": wanted.through or "none", "reopen": source.reopen or None}
         case _:
             body |= {"amount": wanted.amount, "postings": _lines(options.postings) or None}
             body |= {"final": None if options.final else False, "hold_s": options.hold_s}

@@ -1,4 +1,4 @@
-"""Marks the requests of a client that may move the period lock only forward.
+"""Marks the requests that may move the period lock only forward.
 
 The chain accepts any lock, and the node that authorizes a request can be behind. The leader
 therefore omits a marked lock if it would reopen a day at its place in the block.

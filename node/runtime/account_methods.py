@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeVar, cast
 import msgspec
 from msgspec.structs import replace
 
+from bitnexus.consensus.accounts.operations import decode_operation
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.books.account_reads import EntryQuery
 from bitnexus.node.books.account_views import Recorded, lock_view, transfer_view
@@ -37,7 +38,7 @@ from bitnexus.node.protocol.input.account_requests import (
     signed_as,
 )
 from bitnexus.node.protocol.input.identifiers import describe_id
-from bitnexus.node.protocol.input.operation_lists import ListMethods, check_size
+from bitnexus.node.protocol.input.operation_lists import Draft, ListMethods, check_size
 from bitnexus.node.protocol.input.operations import operation_id_bytes
 from bitnexus.node.protocol.input.signing import sign_all
 from bitnexus.node.protocol.input.times import parse_moment
@@ -46,6 +47,7 @@ from bitnexus.node.protocol.operation_results import OperationResult
 from bitnexus.node.protocol.outcomes import Decided, LedgerError, Refusal, RefusedError
 from bitnexus.node.runtime.dry_run import DryRun
 from bitnexus.node.runtime.list_results import dry_result, explain_decline, recorded_result
+from bitnexus.node.runtime.lock_order import LockOrder, reopen_advice
 from bitnexus.node.runtime.required_format import require_format_of
 from bitnexus.node.runtime.write_budget import check_budget
 
@@ -57,7 +59,6 @@ if TYPE_CHECKING:
     from bitnexus.node.protocol.account_types import TrialBalance
     from bitnexus.node.protocol.input.account_requests import By, NewTransfer
     from bitnexus.node.protocol.input.identifiers import IdLike, IdSource
-    from bitnexus.node.protocol.input.operation_lists import Draft
     from bitnexus.node.protocol.input.signing import KeyedSigners
     from bitnexus.node.protocol.input.times import Moment, TimeLike
     from bitnexus.node.protocol.input.write_methods import Result
@@ -320,9 +321,12 @@ class AccountMethods(ListMethods):
         return await self.books.trial_balance(accounts, index, day)
 
     async def _decide(
-        self, raw: bytes, _source: IdSource, shape: type[Result], timeout_s: float | None, /
+        self, raw: bytes, source: IdSource, shape: type[Result], timeout_s: float | None, /
     ) -> Result:
-        recorded = await self._record_operation(raw, TIMEOUT_S if timeout_s is None else timeout_s)
+        timeout_s = TIMEOUT_S if timeout_s is None else timeout_s
+        if shape is PeriodLock:
+            await self._check_locks([Draft(raw, source, has_id=True)], timeout_s)
+        recorded = await self._record_operation(raw, timeout_s)
         result: object
         if shape is Account:
             result = await self._existing(recorded.decision.operation.user_id)
@@ -339,6 +343,7 @@ class AccountMethods(ListMethods):
         timeout_s = TIMEOUT_S if timeout_s is None else timeout_s
         raws = [one.raw for one in drafts]
         await check_budget(self, "operations", raws, timeout_s)
+        await self._check_locks(drafts, timeout_s)
         results: list[AnyResult] = []
         if is_dry_run:
             await require_format_of(self, raws, timeout_s=timeout_s)
@@ -360,6 +365,14 @@ class AccountMethods(ListMethods):
             await _yield_after(len(results))
             results.append(_decoded(await recorded_result(self, _recorded(outcome), None)))
         return results
+
+    async def _check_locks(self, drafts: Sequence[Draft], timeout_s: float) -> None:
+        """Raise InvalidTransactionError if a lock without `reopen` would move back."""
+        locks = LockOrder(self, timeout_s)
+        for number, draft in enumerate(drafts):
+            await _yield_after(number)
+            if fault := await locks.fault(decode_operation(draft.raw), reopen=draft.source.reopen):
+                raise InvalidTransactionError("through", reopen_advice(fault))
 
     async def _record_operation(self, raw: bytes, timeout_s: float) -> Recorded:
         """Record one operation and return it if it was accepted."""

@@ -102,10 +102,10 @@ def test_repeating_the_short_proof_finds_the_changes_that_an_adjustment_masks(ru
             group.lock_period(None)
             group.transfer("ada", "bank", "50", "EUR", date="2025-02-28")
         for day, amount in (("2025-03-31", "700"), ("2025-12-31", "0.01")):
-            ledger.lock_period(day)
+            ledger.lock_period(day, reopen=True)
             ledger.lock_period(None)
             ledger.transfer("ada", "bank", amount, "EUR", date=day)
-            ledger.lock_period(day)
+            ledger.lock_period(day, reopen=True)
         index = ledger.block("latest").index
     balances = []
     while True:

@@ -59,7 +59,7 @@ async def payment_ledger():
     twice = [("bank", "-3", "EUR"), ("fees", "5", "EUR"), ("bank", "-2", "EUR")]
     await ledger.transfer(postings=twice, id="twice")
     for through in ("2020-03-31", None, "2020-02-29"):
-        await ledger.lock_period(through)
+        await ledger.lock_period(through, reopen=True)
     group = [
         operations.update_operation("shop", frozen="debits", operation_id="freeze"),
         *(

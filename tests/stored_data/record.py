@@ -160,7 +160,7 @@ def record_ledger(release):
             writes += requests.send(http, requests.payments())
             record_signed_transfer(release)
         if release.since("0.4.0"):
-            writes += requests.send(http, requests.payment_rules())
+            writes += requests.send(http, requests.payment_rules(release))
         if release.version in WITH_SNAPSHOT:
             writes += requests.send(http, requests.wallets())
         if release.since("0.9.0"):

@@ -72,8 +72,9 @@ def payments():
     ]
 
 
-def payment_rules():
+def payment_rules(release):
     """Return the operations of chain format 3. A locked period is reopened and changes."""
+    reopen = {"reopen": True} if release.since("0.13.0") else {}
     group = [
         {"transfer": transfer("basket", "ada", "shop", "1.00")[-1]},
         {"transfer": transfer("basket-fee", "shop", "fees", "0.05")[-1]},
@@ -89,7 +90,7 @@ def payment_rules():
         ("POST", f"transfers/{PAYMENT}/reverse", {"id": "refund", "amount": "0.99"}),
         ("POST", "period-locks", {"id": "close-may", "through": "2024-05-31"}),
         transfer("too-late", "ada", "shop", "1.00", date="2024-05-20"),
-        ("POST", "period-locks", {"id": "reopen-may", "through": "2024-04-30"}),
+        ("POST", "period-locks", {"id": "reopen-may", "through": "2024-04-30", **reopen}),
         transfer("correction", "ada", "shop", "1.00", date="2024-05-20"),
     ]
 

@@ -108,7 +108,7 @@ class BankRequest(NamedTuple):
             case "update":
                 return "PATCH", f"accounts/{self.subject}", body
             case "lock_period":
-                return "POST", "period-locks", body
+                return "POST", "period-locks", body | {"reopen": True}
             case "transfer":
                 return "POST", "transfers", body
             case "record":

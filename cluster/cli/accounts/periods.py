@@ -37,21 +37,25 @@ def lock_period(
         ),
     ] = None,
     *,
+    reopen: Annotated[
+        bool, typer.Option("--reopen", help="Allow a DAY before that of the lock in force.")
+    ] = False,
     ids: IdOptions,
     nodes: WriteOptions,
 ) -> None:
     """Decline every later transfer whose booking date is DAY or earlier.
 
-    An earlier day moves the lock back, and none lifts it. Without DAY, the command lists the locks,
-    newest first. The first is in force.
+    none lifts the lock. Without DAY, the command lists the locks, newest first. The first is in
+    force.
     """
     if through is None:
-        if nodes.key_files or nodes.prepare or any(ids.arguments().values()):
+        if reopen or nodes.key_files or nodes.prepare or any(ids.arguments().values()):
             raise CommandError("specify the DAY to lock, or none", ExitCode.USAGE)
         nodes.call(lambda ledger: _list_locks(ledger, nodes))
         return
     question_dates([through])
-    print_lock(nodes.write("lock_period", through.lower(), **ids.arguments()), nodes, ids.source)
+    lock = nodes.write("lock_period", through.lower(), reopen=reopen, **ids.arguments())
+    print_lock(lock, nodes, ids.source)
 
 
 async def _list_locks(ledger: LedgerClient, nodes: ClientOptions) -> None:
@@ -92,7 +96,7 @@ def _lock_text(lock: PeriodLock) -> str:
 async def _compare_with_history(
     ledger: LedgerClient, lock: PeriodLock
 ) -> tuple[PeriodLock, str | None]:
-    """Return the lock in force, and a note if `lock` reopened dates, as a mistyped day does."""
+    """Return the lock in force, and a note if `lock` reopened dates."""
     try:
         async for one in ledger.period_locks():
             if (one.index, one.position) > (lock.index, lock.position):

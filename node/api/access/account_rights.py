@@ -42,6 +42,7 @@ from bitnexus.node.api.messages.problems import (
 from bitnexus.node.protocol.input.references import is_uuid8
 from bitnexus.node.protocol.outcomes import ChainFormatError
 from bitnexus.node.protocol.rights import Right
+from bitnexus.node.runtime.lock_order import LockOrder, reopen_advice
 from bitnexus.node.runtime.write_budget import WriteBudget
 
 if TYPE_CHECKING:
@@ -85,13 +86,21 @@ class Authorizer:
         """`field` is the name of the body's list, or None for a single operation."""
         self.earlier: dict[bytes, Operation] = {}
         """Allowed operations that are certain to be the originals with their ids."""
-        self.guarded_through: str | None = None
-        """The latest day of the allowed locks, if the client may only move the lock forward."""
+        self._locks = LockOrder(node, timeout_s)
         self._node, self._client, self._timeout_s = node, client, timeout_s
         self._format = node.chain_format
         self._is_list = field is not None
         self._budget = WriteBudget(node, field or "", timeout_s)
         self._has_paid = False
+
+    @property
+    def is_guarded(self) -> bool:
+        """True if the leader must omit a lock that moves back. The mark is a part of the author."""
+        return (
+            self._locks.is_forward
+            and self._node.chain_format >= AUTHORS_FORMAT
+            and bool(self._client.author)
+        )
 
     def representatives(self, members: Sequence[Requested]) -> Sequence[Requested]:
         """Return the operations to check, if `members` are all operations of the request.
@@ -170,10 +179,8 @@ class Authorizer:
         while (error := await self._fault(member, operation, earlier)) is not None:
             if not await self._budget.catch_up():
                 raise error
-        if (through := self._guarded_day(operation.terms)) is not None:
-            # A leader that cannot read format 4 would ignore the mark of `lock_guard`.
-            await self._node.require_format(AUTHORS_FORMAT, timeout_s=self._timeout_s)
-            self.guarded_through = max(through, self.guarded_through or "")
+        if isinstance(operation.terms, LockPeriod):
+            await self._check_lock(member, operation)
         if (needed := required_format(operation)) > self._format:
             await self._node.require_format(needed, timeout_s=self._timeout_s)
         if self._is_list:  # only now, because the size of another scope's original is private
@@ -204,24 +211,21 @@ class Authorizer:
                 or replace(stored.decision.operation, signatures=operation.signatures) != operation
             ):
                 return fault_error(ProblemKind.FORBIDDEN, f"{member.path}.date", fault)
-        if (through := self._guarded_day(terms)) is not None:
-            await self._budget.pause()
-            in_force = await node.books.locked_through(node.applied_index)
-            locked = max(in_force or "", self.guarded_through or "")
-            # A recorded id cannot take effect again, so a late retry keeps its outcome.
-            if through < locked and await self._budget.read(operation.id) is None:
-                detail = (
-                    f"moving the lock back from {locked} to {through} needs the right `manage` "
-                    f"with `administer`, which {client.name} lacks"
-                )
-                return fault_error(ProblemKind.FORBIDDEN, f"{member.path}.through", detail)
         return None
 
-    def _guarded_day(self, terms: Terms) -> str | None:
-        """Return the day of a lock if the client may only move the lock forward, or None."""
-        if isinstance(terms, LockPeriod) and not self._client.may >= _REOPEN:
-            return terms.through
-        return None
+    async def _check_lock(self, member: Requested, operation: Operation) -> None:
+        """Raise ProblemError if a lock would move back without `reopen` or without the rights."""
+        client, path = self._client, f"{member.path}.through"
+        has_right = client.may >= _REOPEN
+        await self._budget.pause()
+        if fault := await self._locks.fault(operation, reopen=member.reopen and has_right):
+            if has_right:
+                raise fault_error(ProblemKind.INVALID_CONTENT, path, reopen_advice(fault))
+            rights = f"needs the right `manage` with `administer`, which {client.name} lacks"
+            raise fault_error(ProblemKind.FORBIDDEN, path, f"{fault} {rights}")
+        if not has_right:
+            # A leader that cannot read format 4 would ignore the mark of `lock_guard`.
+            await self._node.require_format(AUTHORS_FORMAT, timeout_s=self._timeout_s)
 
     async def _owns(self, scope: Users, terms: FollowUp, earlier: dict[bytes, Operation]) -> bool:
         """Return True if `scope` covers all accounts on whose behalf a follow-up acts."""

@@ -48,6 +48,7 @@ class Requested(msgspec.Struct, gc=False):
     raw: bytes = b""
     """The bytes to submit. `operation_decoder` sets them and the JSON `path`."""
     path: str = "$"
+    reopen: bool = False
 
 
 class _Strict(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=False):

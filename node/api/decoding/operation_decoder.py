@@ -114,7 +114,12 @@ class RequestedList(NamedTuple):
     def drafts(self) -> list[Draft]:
         """The members before they get their final ids and bytes."""
         return [
-            Draft(one.content, IdSource(one.key, one.text_id), one.has_id, one.signatures or ())
+            Draft(
+                one.content,
+                IdSource(one.key, one.text_id, one.reopen),
+                one.has_id,
+                one.signatures or (),
+            )
             for one in self.members
         ]
 
@@ -275,7 +280,10 @@ def _build(kind: str, new: Write, path: str) -> Requested:
         is_pair = isinstance(new, NewTransfer) and new.postings is None
         raise _invalid(error, path, is_pair=is_pair) from None
     original = operation_id_bytes(new.original) if hasattr(new, "original") else None
-    return Requested(draft.raw, kind, draft.has_id, *draft.source, new.signatures, original)
+    key, text, reopen = draft.source
+    return Requested(
+        draft.raw, kind, draft.has_id, key, text, new.signatures, original, reopen=reopen
+    )
 
 
 def _signed(one: Requested) -> bytes:

@@ -202,7 +202,7 @@ class WriteCall:
             Wait.COMMITTED,
             is_ordered=self._is_list,
             has_format=True,
-            is_guarded=self._authorizer.guarded_through is not None,
+            is_guarded=self._authorizer.is_guarded,
             writes=members,
         )
         return cast("list[Decided | Refusal]", outcomes)

@@ -122,6 +122,9 @@ class NewPeriodLock(Write, frozen=True, kw_only=True):
     """The last booking date to lock. It must be before today in UTC."""
 
     through: str | None
+    reopen: Annotated[
+        bool, Meta(description="Allow an earlier day than that of the lock in force")
+    ] = False
 
 
 class AvailableBounds(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -295,7 +298,7 @@ def encode_change(account: str, change: AccountChange) -> bytes:
 
 def encode_lock(new: NewPeriodLock) -> bytes:
     """Return the canonical bytes of a period lock. Raises InvalidTransactionError."""
-    return lock_operation(**_arguments(new, NewPeriodLock))
+    return lock_operation(**_arguments(new, NewPeriodLock, "reopen"))
 
 
 def encode_follow_up(action: FollowUpKind, original: IdLike, new: Booking) -> bytes:

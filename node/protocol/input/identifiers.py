@@ -35,15 +35,21 @@ _warned_ids: Final[set[str]] = set()
 
 
 class IdSource(NamedTuple):
-    """The idempotency key or the text from which an id is derived. A scoped token must send it."""
+    """The fields of a request that its canonical bytes omit.
+
+    The id is derived from the idempotency key or the text, which a scoped token must send.
+    """
 
     key: str | None = None
     text: str | None = None
+    reopen: bool = False
+    """True if a period lock may move back."""
 
     @classmethod
-    def of(cls, given: IdLike | None, key: str | None) -> IdSource:
+    def of(cls, given: IdLike | None, key: str | None, *, reopen: bool = False) -> IdSource:
         """Return the source of the id of a request with this `id` and `key`."""
-        return cls(key, given if isinstance(given, str) and _spelled_uuid(given) is None else None)
+        text = given if isinstance(given, str) and _spelled_uuid(given) is None else None
+        return cls(key, text, reopen)
 
 
 def id_to_uuid(given: IdLike, /) -> UUID:

@@ -8,6 +8,7 @@ from abc import ABC, abstractmethod
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar, Unpack
 
+from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.protocol.account_types import Account, DeclinedError, PeriodLock, Transfer
 from bitnexus.node.protocol.input import operations
 from bitnexus.node.protocol.input.account_requests import requested_movement, requested_postings
@@ -127,6 +128,7 @@ class WriteMethods(ABC):
         self,
         through: DateLike | None,
         *,
+        reopen: bool = False,
         valid_until: InstantLike | None = None,
         id: IdLike | None = None,
         key: str | None = None,
@@ -134,15 +136,17 @@ class WriteMethods(ABC):
     ) -> PeriodLock:
         """Decline every later transfer or follow-up whose booking date is `through` or earlier.
 
-        The date must be before today in UTC. An earlier date moves the lock back, and None lifts
-        it. The errors are those of `transfer`.
+        The date must be before today in UTC. Moving the lock back to an earlier date needs
+        `reopen=True`. None lifts the lock. The errors are those of `transfer`.
         """
         with self._validating():
+            if type(reopen) is not bool:
+                raise InvalidTransactionError("reopen", f"must be a bool, not {reopen!r:.40}")
             warn_if_ambiguous(id)
             raw = operations.lock_operation(
                 through, valid_until=valid_until, operation_id=id, key=key
             )
-        return await self._decide(raw, IdSource.of(id, key), PeriodLock, timeout_s)
+        return await self._decide(raw, IdSource.of(id, key, reopen=reopen), PeriodLock, timeout_s)
 
     async def transfer(
         self,

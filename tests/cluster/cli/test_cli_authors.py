@@ -56,7 +56,7 @@ def test_late_entries_are_tagged_and_formulas_stay_text(command, served, tmp_pat
             ledger.open_account(name, currency="EUR", floor=None)
         pay("=before", "2020-01-31")
         for through in ("2020-01-31", None):
-            ledger.lock_period(through)
+            ledger.lock_period(through, reopen=True)
         pay("reopened", "2020-01-31")
         pay("open month", "2020-02-01")
         pay("future", "2999-01-01")

@@ -64,7 +64,7 @@ def test_march_is_reported_and_issued_again(command, tmp_path):
 
 def test_moving_the_lock_back_names_the_reopened_dates(command):
     assert "reopened" not in command("lock-period 2020-11-30").stderr
-    for day, before in (("2020-01-30", "2020-11-30"), ("none", "2020-01-30")):
+    for day, before in (("2020-01-30 --reopen", "2020-11-30"), ("none", "2020-01-30")):
         assert f"reopened booking dates through {before}" in command(f"lock-period {day}").stderr
 
 

@@ -43,7 +43,7 @@ def test_a_null_in_any_field_of_an_opening_keeps_the_default_floor(via):
 
 @pytest.mark.parametrize("via", LOCKING, indirect=True)
 def test_a_null_does_not_lift_the_period_lock(via):
-    via.ledger.lock_period("2001-01-31")
+    via.ledger.lock_period("2001-01-31", reopen=True)
     with pytest.raises(RefusedError, match="through"):
         via.write("lock_period", {"through": None})
     assert "2001-01-31" == next(via.ledger.period_locks()).through

@@ -267,7 +267,7 @@ def _write_cases(cluster_id):
         "voidHold": parts(),
         "increaseHold": parts(**HOLD),
         "reverseTransfer": [Case("c:paid", body=heavy)],
-        "lockPeriod": cases([{"through": "2000-01-01"}]),
+        "lockPeriod": cases([{"through": "2000-01-01", "reopen": True}]),
         "addMember": cases([member]),
         "moveMember": [Case("node1", body={"http": _address()})],
         "promoteMember": [Case("other", statuses=(404, 409))],

@@ -26,7 +26,7 @@ async def started(tmp_path_factory):
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def cluster(started):
-    await started.nodes[0].lock_period(LOCKED)
+    await started.nodes[0].lock_period(LOCKED, reopen=True)
     await started.catch_up()
     return started
 
@@ -104,7 +104,7 @@ async def test_a_late_retry_returns_its_lock_and_changes_nothing(cluster):
 
 async def test_a_lock_that_an_administrator_has_prepared_cannot_reopen(cluster):
     async with cluster.client() as admin, cluster.client(1, "closer") as closer:
-        prepared = await admin.prepare(admin.lock_period, EARLIER)
+        prepared = await admin.prepare(admin.lock_period, EARLIER, reopen=True)
         with pytest.raises(AccessError, match=f"back from {LOCKED} to {EARLIER} needs"):
             await closer.submit_prepared(prepared)
 
@@ -139,3 +139,15 @@ async def test_a_token_of_the_access_file_needs_chain_format_4(tmp_path):
         for day, status in ((LOCKED, 201), (EARLIER, 403)):
             response = await books.post("period-locks", {"through": day}, token="read-lock")
             assert status == response.status_code
+
+
+async def test_the_leader_omits_an_administrators_stale_lock_without_reopen(cluster, monkeypatch):
+    async def stale(*_):
+        return None
+
+    with monkeypatch.context() as patch:
+        patch.setattr(AccountReader, "locked_through", stale)
+        path, body = "/api/v1/ledger/period-locks", {"through": EARLIER}
+        response = await cluster.send(1, "admin", "POST", path, body, timeout_ms=200)
+    assert not response.is_success
+    assert LOCKED == await in_force(cluster)

@@ -59,7 +59,7 @@ async def record_history(ledger, random, steps):
             if random.randrange(2):
                 group.lock_period(DAYS[closed])
             if random.randrange(4):
-                group.lock_period(random.choice([None, *DAYS[:closed]]))
+                group.lock_period(random.choice([None, *DAYS[:closed]]), reopen=True)
             terms = {"date": random.choice(DAYS), "hold_s": random.choice([None, 20 * 86_400])}
             group.transfer(*random.sample(NAMES, 2), 7, "EUR", **terms)
             group.lock_period(DAYS[closed])
@@ -68,7 +68,7 @@ async def record_history(ledger, random, steps):
         await ledger.lock_period(DAYS[closed])
 
     async def reopen():
-        await ledger.lock_period(random.choice([None, *DAYS[: closed + 1]]))
+        await ledger.lock_period(random.choice([None, *DAYS[: closed + 1]]), reopen=True)
 
     for name in NAMES:
         await ledger.open_account(name, currency="EUR", floor=None)
