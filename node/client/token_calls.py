@@ -24,6 +24,7 @@ from bitnexus.node.protocol.token_types import (
     DIGEST_PREFIX,
     TOKENS_PATH,
     ApiToken,
+    BookingDays,
     IssuedToken,
     TokenPage,
     TokensChanged,
@@ -48,7 +49,7 @@ class TokenCalls(HttpCalls):
         may: str | Iterable[str],
         users: str | Iterable[str] | None = None,
         expires: datetime | None = None,
-        booking_days: int | None = None,
+        booking_days: BookingDays = None,
         strict_ids: bool = True,
         timeout_s: float | None = None,
     ) -> IssuedToken:
@@ -56,6 +57,9 @@ class TokenCalls(HttpCalls):
 
         `users` scopes the token to names and to prefixes that end with `*`. The chain keeps `name`
         permanently, so use a pseudonym. The secret never leaves this process.
+
+        `booking_days` is the largest distance of a booking date from today, or "any". The default
+        is 1 with `users`, and otherwise "any".
 
         Raises:
             ChangeRefusedError, RejectedError: the name is in use or a value is invalid.

@@ -22,6 +22,8 @@ TOKEN_REFUSALS: Final = (
 )
 """The values of `reason` with which a node refuses an issue or a revocation."""
 
+BookingDays = int | Literal["any"] | None
+"""The booking days of a new token. None selects the default."""
 TokenStatus = Literal["valid", "expired", "revoked", "blocked"]
 _Digest = Annotated[Hash, Meta(max_length=64, title="The SHA-256 of the secret")]
 if TYPE_CHECKING:
@@ -46,6 +48,16 @@ def digest_of(token: bytes) -> bytes:
     return hashlib.sha256(token).digest()
 
 
+def booking_limit(days: BookingDays, *, is_scoped: bool) -> int | None:
+    """Return a new token's booking days, or None for any date.
+
+    A scoped token defaults to one day, which covers today in every time zone.
+    """
+    if days is None:
+        return 1 if is_scoped else None
+    return None if days == "any" else days
+
+
 class NewToken(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, gc=False):
     """A token to issue. The caller generates a random secret, and sends only its digest."""
 
@@ -62,17 +74,13 @@ class NewToken(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, gc=
         bool, Meta(description="False lets a scoped token send any id with a plain record")
     ] = True
     expires: _Moment | None = None
-    booking_days: (
-        Annotated[
-            int,
-            Meta(
-                ge=0,
-                le=MAX_BOOKING_DAYS,
-                description="The largest distance of a booking date from today in UTC",
-            ),
-        ]
-        | None
-    ) = None
+    booking_days: Annotated[
+        Annotated[int, Meta(ge=0, le=MAX_BOOKING_DAYS)] | Literal["any"] | None,
+        Meta(
+            description='The largest distance of a booking date from today in UTC, or "any". The '
+            'default is 1 with `users`, and otherwise "any"'
+        ),
+    ] = None
 
 
 class TokenEvent(Shape, Timestamped, frozen=True, kw_only=True):

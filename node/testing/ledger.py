@@ -14,6 +14,7 @@ from bitnexus.node.client.ledger import DEFAULT_ATTEMPT_TIMEOUT_S, LedgerClient
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys.access import unsaved_client
 from bitnexus.node.protocol.rights import Right
+from bitnexus.node.protocol.token_types import BookingDays, booking_limit
 from bitnexus.node.runtime.loop import MICROS_PER_SECOND
 from bitnexus.node.testing.transport import URL, MemoryCluster, MemoryNodes, Token
 
@@ -47,15 +48,16 @@ class AsyncMemoryLedger(LedgerClient):
         *,
         may: str | Iterable[str] | None = None,
         users: str | Iterable[str] = (),
+        booking_days: BookingDays = None,
         signer: SignerLike = None,
     ) -> Self:
         """Return another client of the same ledger, for use on the same event loop.
 
-        `may` and `users` are its token's rights and scope, as in `bitnexus token issue`. By default
-        it has all rights. Raises UsageError.
+        `may`, `users` and `booking_days` describe its token, as in `issue_token`. By default it has
+        all rights. Raises UsageError.
         """
         other = object.__new__(type(self))
-        other._attach(self._cluster, _token(may, users), signer)
+        other._attach(self._cluster, _token(may, users, booking_days), signer)
         return other
 
     async def advance(self, *, seconds: float) -> datetime:
@@ -124,11 +126,14 @@ class MemoryLedger(Ledger):
         *,
         may: str | Iterable[str] | None = None,
         users: str | Iterable[str] = (),
+        booking_days: BookingDays = None,
         signer: SignerLike = None,
     ) -> Self:
         """Return another client of the same ledger. See `AsyncMemoryLedger.client`."""
         other = object.__new__(type(self))
-        other._wrap(self._client.client(may=may, users=users, signer=signer))
+        other._wrap(
+            self._client.client(may=may, users=users, booking_days=booking_days, signer=signer)
+        )
         return other
 
     def advance(self, *, seconds: float) -> datetime:
@@ -149,20 +154,22 @@ class MemoryLedger(Ledger):
         self._thread, self._is_closed = None, False
 
 
-def _token(may: str | Iterable[str] | None, users: str | Iterable[str]) -> Token:
+def _token(may: str | Iterable[str] | None, users: str | Iterable[str], days: BookingDays) -> Token:
     """Create a token with these rights and this scope. Raises UsageError."""
     patterns = [users] if isinstance(users, str) else list(users)
     if may is None:
-        if patterns:
-            raise UsageError("a client with `users` also needs `may`, the list of its rights")
+        if patterns or days is not None:
+            limit = "users" if patterns else "booking_days"
+            raise UsageError(f"a client with `{limit}` also needs `may`, the list of its rights")
         return Token()
     text = secrets.token_hex()
     try:
         rights = frozenset(map(Right, [may] if isinstance(may, str) else may))
     except ValueError as error:
         raise UsageError(f"may: {error}. The rights are {', '.join(Right)}") from None
+    days = booking_limit(days, is_scoped=bool(patterns))
     try:
-        return Token(text, unsaved_client("client", text, rights, patterns))
+        return Token(text, unsaved_client("client", text, rights, patterns, days))
     except ConfigError as error:
         raise UsageError(f"{error.key}: {error.detail}") from None
 

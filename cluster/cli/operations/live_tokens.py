@@ -13,6 +13,7 @@ from bitnexus.cluster.cli.operations.token_options import (
     ExpiresOption,
     MayOption,
     UserOption,
+    parse_booking_days,
     parse_expiry,
     scope_text,
 )
@@ -43,9 +44,10 @@ def issue(
     The chain keeps the name permanently, so use a pseudonym and never reuse a name. See
     docs/operate/access.md for the rights.
 
-    Example: `bitnexus token issue shop --may read --may pay --user shop --booking-days 1`
+    Example: `bitnexus token issue shop --may read --may pay --user shop`
     """
     end = None if expires is None else parse_expiry(expires)
+    days = parse_booking_days(booking_days)
     made = _change(
         nodes,
         lambda ledger: ledger.issue_token(
@@ -53,7 +55,7 @@ def issue(
             may=may,
             users=user or None,
             expires=end,
-            booking_days=booking_days,
+            booking_days=days,
             strict_ids=not any_id,
         ),
     )

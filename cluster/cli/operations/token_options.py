@@ -10,7 +10,7 @@ import typer
 
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.node.protocol.rights import Right
-from bitnexus.node.protocol.token_types import MAX_BOOKING_DAYS
+from bitnexus.node.protocol.token_types import MAX_BOOKING_DAYS, BookingDays
 
 MayOption = Annotated[list[Right], typer.Option(help="A right to grant. May be repeated.")]
 UserOption = Annotated[
@@ -40,16 +40,26 @@ ExpiresOption = Annotated[
     ),
 ]
 BookingDaysOption = Annotated[
-    int | None,
+    str | None,
     typer.Option(
-        metavar="DAYS",
-        min=0,
-        max=MAX_BOOKING_DAYS,
+        metavar="DAYS|any",
         help="Allow only booking dates within this many days of today in UTC. 1 covers today in "
-        "every time zone. (default: any date)",
+        "every time zone. (default: 1 with --user, otherwise any)",
         show_default=False,
     ),
 ]
+
+
+def parse_booking_days(text: str | None) -> BookingDays:
+    """Parse the value of --booking-days. Raises CommandError."""
+    if text is None:
+        return None
+    if text == "any":
+        return "any"
+    if re.fullmatch(r"[0-9]{1,5}", text) and int(text) <= MAX_BOOKING_DAYS:
+        return int(text)
+    detail = f"--booking-days must be a number from 0 to {MAX_BOOKING_DAYS}, or any, not {text!r}"
+    raise CommandError(detail, ExitCode.USAGE)
 
 
 def parse_expiry(text: str) -> datetime:

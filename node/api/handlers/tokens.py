@@ -43,6 +43,7 @@ from bitnexus.node.protocol.token_types import (
     TokenEvent,
     TokenPage,
     TokensChanged,
+    booking_limit,
 )
 
 if TYPE_CHECKING:
@@ -173,7 +174,9 @@ def _read_grant(body: bytes) -> NewToken:
         raise fault_error(ProblemKind.INVALID_CONTENT, f"$.{error.key}", error.detail) from None
     except OverflowError:
         raise fault_error(ProblemKind.INVALID_CONTENT, "$.expires", "is out of range") from None
-    return replace(grant, may=tuple(one for one in Right if one in grant.may), expires=expires)
+    rights = tuple(one for one in Right if one in grant.may)
+    days = booking_limit(grant.booking_days, is_scoped=grant.users is not None)
+    return replace(grant, may=rights, expires=expires, booking_days=days)
 
 
 async def _catch_up(api: ApiContext, request: ApiRequest) -> None:

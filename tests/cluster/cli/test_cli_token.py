@@ -68,14 +68,16 @@ def test_new_reports_that_it_created_the_file_and_how_to_copy_it(tmp_path):
     assert "token copy --copy-to" in second
 
 
-def test_new_scoped_token_has_strict_ids_and_only_the_keys_that_0_2_accepts(file):
+def test_new_scoped_token_has_strict_ids_and_booking_days(file):
     new(file, "strict", "--user", "shop-*")
     new(file, "loose", "--user", "shop-*", "--any-id")
     clients = run("token", "list", "--file", file, "--json").document["clients"]
     assert [(["shop-*"], True), (["shop-*"], False)] == [
         (client["users"], client["strict_ids"]) for client in clients[2:]
     ]
-    assert {"token", "may", "users"} == tomllib.loads(file.read_text())["strict"].keys()
+    assert {"token", "may", "users", "booking_days"} == tomllib.loads(file.read_text())[
+        "strict"
+    ].keys()
 
 
 def test_booking_days_are_stored_listed_and_compared(file):
