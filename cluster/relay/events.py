@@ -1,7 +1,7 @@
 """Converts the events of a filtered stream to webhooks.
 
 Transfers and accounts are passed through as the node encoded them. Only the fields that determine
-a webhook's type and order are decoded, so new fields need no change here.
+a webhook's type, id and order are decoded, so new fields need no change here.
 """
 
 from __future__ import annotations
@@ -15,11 +15,13 @@ from bitnexus.node.protocol.json_types import Hash, Index, Position, Time
 
 
 class _Operation(msgspec.Struct):
+    id: str
     position: Position
 
 
 class _Transfer(_Operation):
     status: str
+    original: str | None = None
 
 
 class _AccountChange(_Operation):
@@ -46,19 +48,23 @@ class RawBlock(msgspec.Struct, dict=True):
         found = []
         for raw in self.transfers:
             transfer = msgspec.json.decode(raw, type=_Transfer)
-            found.append(self._webhook(transfer.position, f"transfer.{transfer.status}", raw))
+            if transfer.status == "expired" and transfer.original is not None:
+                transfer.id = transfer.original  # each leader gives an expiry another id
+            found.append(self._webhook(transfer, f"transfer.{transfer.status}", raw))
         for raw in self.accounts:
             change = msgspec.json.decode(raw, type=_AccountChange)
             event_type = "account.opened" if change.kind == "open" else "account.updated"
-            found.append(self._webhook(change.position, event_type, raw))
+            found.append(self._webhook(change, event_type, raw))
         for raw in self.locks:
             lock = msgspec.json.decode(raw, type=_Operation)
-            found.append(self._webhook(lock.position, "period.locked", raw))
+            found.append(self._webhook(lock, "period.locked", raw))
         return sorted(found)
 
-    def _webhook(self, position: int, event_type: str, data: msgspec.Raw) -> tuple[int, Webhook]:
-        # After a restore, other operations have the same index and position. The hash in the id
-        # keeps a receiver from discarding them as duplicates.
-        message_id = f"msg_{self.index}_{position}_{self.hash[:16]}"
+    def _webhook(
+        self, operation: _Operation, event_type: str, data: msgspec.Raw
+    ) -> tuple[int, Webhook]:
+        # Receivers discard duplicates by id, and a recovery can repeat an operation in another
+        # block. The id therefore names the operation and its outcome, and not its position.
+        message_id = f"{event_type.replace('.', '_')}_{operation.id}"
         payload = {"type": event_type, "timestamp": self.timestamp, "data": data}
-        return position, Webhook(message_id, msgspec.json.encode(payload))
+        return operation.position, Webhook(message_id, msgspec.json.encode(payload))

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from bitnexus.cluster.relay.webhooks import WebhookSender
+    from bitnexus.cluster.relay.webhooks import Webhook, WebhookSender
     from bitnexus.node.client.ledger import LedgerClient
 
 _RECONNECT_S: Final = 1.0
@@ -136,13 +136,17 @@ class Relay:
             if position >= next_position:
                 self._pending_since = block.timestamp
                 self._save(RelayPosition(block.index, block.hash, position))
-                await self._sender.deliver(
-                    webhook.limited_to(self._prefix) if self._prefix else webhook
-                )
+                await self._sender.deliver(self._outgoing(webhook))
                 self._delivered += 1
                 next_position = position + 1
         self._pending_since = None
         self._save(RelayPosition(block.index, block.hash, next_position))
+
+    def _outgoing(self, webhook: Webhook) -> Webhook:
+        """Hide the other balances. Add the cluster to the id, because shards can share ids."""
+        cluster_id = self._ledger._pin.cluster_id or ""  # noqa: SLF001 - the stream has pinned it
+        webhook = webhook._replace(id=f"msg_{cluster_id[:16]}_{webhook.id}")
+        return webhook.limited_to(self._prefix) if self._prefix else webhook
 
     def _save(self, position: RelayPosition) -> None:
         """Sync a block's first position, and overwrite it in place with the later positions.

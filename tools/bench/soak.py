@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import base64
+import json
 import math
 import os
 import re
@@ -26,7 +27,6 @@ from bitnexus.cluster.bench import payments
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.processes import (
     cpu_s,
-    find_in,
     output_of,
     own_memory_mib,
     with_children,
@@ -76,8 +76,8 @@ class _Receiver:
         with closing(writer), suppress(asyncio.IncompleteReadError, ConnectionError):
             while head := await reader.readuntil(b"\r\n\r\n"):
                 length = head.lower().partition(b"\r\ncontent-length:")[2].partition(b"\r\n")[0]
-                await reader.readexactly(int(length))
-                place = tuple(map(int, find_in(head.decode(), r"msg_(\d+)_(\d+)_")))
+                data = json.loads(await reader.readexactly(int(length)))["data"]
+                place = data.get("index") or data["read_index"], data["position"]
                 if place > self.place:
                     self.received, self.place = self.received + 1, place
                 writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")

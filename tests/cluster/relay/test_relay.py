@@ -3,6 +3,7 @@
 import asyncio
 import json
 import shutil
+from collections import defaultdict
 from contextlib import asynccontextmanager, suppress
 
 import pytest
@@ -15,7 +16,6 @@ from tests.node.books_stage import served_books
 from tests.node.real_nodes import cluster_folders
 from tests.stream_server import stream_server
 from tests.support.http_servers import http_api
-from tests.support.manual import examples
 
 pytestmark = pytest.mark.asyncio
 
@@ -70,10 +70,8 @@ async def test_restore_that_removes_the_block_in_flight_is_reported(tmp_path):
             await asyncio.wait_for(Relay(ledger, Receiver(), file).run(30, print), 30)
 
 
-async def test_the_manuals_key_survives_the_loss_and_repetition_of_operations(tmp_path):
-    (code,) = (one for one in examples("develop/events.md", "python") if "def event_key" in one)
-    exec(code[code.index("def event_key") :], manual := {})  # noqa: S102 - our own page
-    (config,), keys, ids = cluster_folders(tmp_path, 1, initial_chain_format=3), set(), set()
+async def test_webhook_id_survives_the_loss_and_repetition_of_operations(tmp_path):
+    (config,), ids = cluster_folders(tmp_path, 1, initial_chain_format=3), defaultdict(list)
     backup = shutil.copytree(config.data_dir, tmp_path / "backup")
     for history in "lost", "recovered":
         shutil.rmtree(config.data_dir)
@@ -88,10 +86,21 @@ async def test_the_manuals_key_survives_the_loss_and_repetition_of_operations(tm
             await ledger.transfer("a", "b", "1", "EUR", id="hold", hold_s=1)
             for _ in range(5):
                 await receiver.next()
-                ids.add(receiver.last.id)
-                for webhook in receiver.last, receiver.last.shortened():
-                    keys.add(manual["event_key"](json.loads(webhook.body)))
-    assert (5, 10) == (len(keys), len(ids))
+                ids[history].append(receiver.last.id)
+    assert 5 == len(set(ids["lost"]))
+    assert ids["lost"] == ids["recovered"]
+
+
+async def test_operations_with_the_same_id_in_two_clusters_have_other_webhook_ids(tmp_path):
+    ids = set()
+    for shard in tmp_path / "first", tmp_path / "second":
+        shard.mkdir()
+        (config,) = cluster_folders(shard, 1, initial_chain_format=3)
+        async with served(config) as ledger, running(ledger, shard / "position") as (_, receiver):
+            await ledger.open_account("ada", currency="EUR", id="opening")
+            await receiver.next()
+            ids.add(receiver.last.id)
+    assert 2 == len(ids)
 
 
 async def test_lag_counts_from_the_oldest_undelivered_webhook(tmp_path):

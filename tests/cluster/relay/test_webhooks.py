@@ -25,8 +25,8 @@ OLD, NEW = (f"whsec_{base64.b64encode(key).decode()}" for key in (b"o" * 24, b"n
 WEBHOOK = Webhook("msg_1", '{"memo":"Grüße"}'.encode())
 
 
-def block_of(block_hash="ab" * 32, **lists):
-    head = {"index": 7, "hash": block_hash, "timestamp": "2026-01-01T00:00:00.000000Z"}
+def block_of(**lists):
+    head = {"index": 7, "hash": "ab" * 32, "timestamp": "2026-01-01T00:00:00.000000Z"}
     return msgspec.json.decode(msgspec.json.encode(head | lists), type=RawBlock)
 
 
@@ -103,23 +103,27 @@ async def test_silent_receiver_times_out_and_then_gets_more_time(monkeypatch):
 
 def test_webhooks_follow_the_order_of_the_block():
     block = block_of(
-        transfers=[{"position": 10, "status": "posted"}],
-        accounts=[{"position": 9, "kind": "open"}, {"position": 11, "kind": "update"}],
+        transfers=[{"id": "a", "position": 10, "status": "posted"}],
+        accounts=[
+            {"id": "a", "position": 9, "kind": "open"},
+            {"id": "a", "position": 11, "kind": "update"},
+        ],
     )
     types = [json.loads(webhook.body)["type"] for _, webhook in block.webhooks]
     assert ["account.opened", "transfer.posted", "account.updated"] == types
 
 
 def test_data_is_passed_through_unchanged():
-    data = b'{"position":0,"status":"posted","new_field":[1.10,12345678901234567890123]}'
+    data = b'{"id":"a","position":0,"status":"posted","new_field":[1.10,12345678901234567890123]}'
     ((_, webhook),) = block_of(transfers=[msgspec.Raw(data)]).webhooks
     assert webhook.body.endswith(b'"data":%b}' % data)
 
 
-def test_block_that_replaces_a_removed_block_has_other_ids():
-    transfers = [{"position": 0, "status": "posted"}]
-    removed, new = (block_of(digit * 64, transfers=transfers).webhooks[0][1] for digit in "01")
-    assert removed.id != new.id
+@pytest.mark.parametrize("change", [{"id": "b"}, {"status": "declined"}])
+def test_other_operation_or_outcome_at_the_same_position_has_another_id(change):
+    removed = {"id": "a", "position": 0, "status": "posted"}
+    ids = {block_of(transfers=[fields]).webhooks[0][1].id for fields in (removed, removed | change)}
+    assert 2 == len(ids)
 
 
 def test_an_account_with_missing_fields_is_rejected():
