@@ -1,7 +1,6 @@
 """The output and shutdown of the `bitnexus up` process, with fake nodes."""
 
 import os
-import re
 import signal
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import pytest
 from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.local.directory import FREE_PORT, Shape, open_directory
 from tests.cluster.up_stage import DEADLINE_S, running, wait_for_ends, wait_for_file
+from tests.node.cli_stage import run
 
 FAKE_CLUSTER = Path(__file__).with_name("run_fake_cluster.py")
 
@@ -40,15 +40,15 @@ def test_up_prints_its_addresses_and_directories(tmp_path):
         assert nodes[0]["pid"] == running_up.node_pids()[0]
 
 
-def test_up_warns_if_it_turns_authentication_off(tmp_path):
+@pytest.mark.parametrize("other_line", ["http_port = 1", "misspelled = 1", "not TOML"])
+def test_up_refuses_to_turn_tokens_off(tmp_path, other_line):
     prepare(tmp_path)
-    settings = 'name = "node2"\nhttp_port = 1\naccess_file = "access.toml"\n'
-    (tmp_path / "node2" / "node.toml").write_text(settings)
-    with up(tmp_path, "--for-people") as running_up:
-        running_up.node_pids()
-        running_up.process.send_signal(signal.SIGINT)
-        output = "".join(running_up.process.communicate(timeout=DEADLINE_S))
-    assert ["node2"] == re.findall(r"(\w+) runs WITHOUT authentication", output)
+    settings = f'name = "node2"\n{other_line}\naccess_file = "access.toml"\n'
+    (file := tmp_path / "node2" / "node.toml").write_text(settings)
+    result = run("up", "--data-dir", tmp_path, "--postgres", "none")
+    assert ExitCode.CONFIG == result.code
+    assert f"{file} sets access_file" in result.error
+    assert settings == file.read_text()
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
