@@ -12,10 +12,10 @@ from typing import Final
 
 _MOUNTS: Final = Path("/proc/self/mountinfo")
 _NETWORK_TYPES: Final = frozenset(
-    {"9p", "afs", "beegfs", "ceph", "cifs", "lustre", "nfs", "nfs4", "smb3", "smbfs", "vboxsf"}
+    {"afs", "beegfs", "ceph", "cifs", "lustre", "nfs", "nfs4", "smb3", "smbfs"}
+    | {f"fuse.{name}" for name in ("ceph-fuse", "gcsfuse", "glusterfs", "rclone", "s3fs", "sshfs")}
 )
-_FUSE_PREFIX: Final = "fuse."
-"""The type prefix of FUSE mounts such as sshfs, GlusterFS and S3. Local disks use `fuseblk`."""
+"""File systems that several machines can mount. A virtual machine's shared folder is local."""
 
 
 def network_file_system(directory: Path, *, mounts: Path = _MOUNTS) -> str | None:
@@ -31,5 +31,5 @@ def network_file_system(directory: Path, *, mounts: Path = _MOUNTS) -> str | Non
         mount, _, kind = line.partition(" - ")
         if mount.split()[2:3] == [place]:
             name = kind.partition(" ")[0]
-            return name if name in _NETWORK_TYPES or name.startswith(_FUSE_PREFIX) else None
+            return name if name in _NETWORK_TYPES else None
     return None

@@ -1,13 +1,10 @@
 """Detection of a data directory on a network file system."""
 
-import asyncio
 import os
-from unittest.mock import AsyncMock
 
 import pytest
-from structlog.testing import capture_logs
 
-from bitnexus.node.config import NodeConfig
+from bitnexus.node.config import ConfigError
 from bitnexus.node.process import run as cli_run
 from bitnexus.node.system.files.file_systems import network_file_system
 
@@ -29,7 +26,9 @@ def test_network_file_system_is_found(tmp_path, kind):
     assert kind == network_file_system(tmp_path, mounts=mounts_in(tmp_path, kind))
 
 
-@pytest.mark.parametrize("kind", ["ext4", "xfs", "overlay", "fuseblk", "tmpfs"])
+@pytest.mark.parametrize(
+    "kind", ["ext4", "xfs", "overlay", "fuseblk", "tmpfs", "9p", "fuse.fuse-overlayfs"]
+)
 def test_local_file_system_is_not_reported(tmp_path, kind):
     assert None is network_file_system(tmp_path, mounts=mounts_in(tmp_path, kind))
 
@@ -39,12 +38,9 @@ def test_this_machine_has_its_tests_on_a_local_disk(tmp_path):
     assert None is network_file_system(tmp_path / "absent")
 
 
-def test_node_warns_at_its_start(tmp_path, monkeypatch):
-    monkeypatch.setattr(cli_run, "_serve_once", AsyncMock(return_value=None))
+def test_node_refuses_to_start(tmp_path, monkeypatch):
     monkeypatch.setattr(cli_run, "network_file_system", lambda _folder: "nfs4")
-    config = NodeConfig(data_dir=tmp_path, name="node1", http_port=0)
-    with capture_logs() as lines:
-        asyncio.run(cli_run._serve(config, None))
-    assert [("data_dir_on_network", "nfs4")] == [
-        (one["event"], one["file_system"]) for one in lines
-    ]
+    (tmp_path / "node.toml").write_text('name = "node1"\nhttp_port = 0\n')
+    with pytest.raises(ConfigError, match=r"network file system \(nfs4\)"):
+        cli_run.run_node(tmp_path)
+    assert ["node.toml"] == [file.name for file in tmp_path.iterdir()]
