@@ -11,10 +11,14 @@ import time
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.offline.backup import committed_index
+from bitnexus.cluster.errors import CommandError, ExitCode
+from bitnexus.cluster.offline.backup import committed_index, is_backup
+from bitnexus.cluster.offline.chain_auditor import roster_of
 from bitnexus.node.config import LOCK_FILE, ConfigError, load_config
 from bitnexus.node.peers.http_place import local_address
 from bitnexus.node.peers.probe import probe
+from bitnexus.node.recovery.bootstrap import remembers
+from bitnexus.node.recovery.repository.divergence import has_transactions
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -32,8 +36,10 @@ def wait_until_current(chain: ChainStore, data_dir: Path) -> str | None:
 
     If the directory may lack committed blocks, return the reason instead. Raises StorageError.
     """
+    if is_backup(data_dir) or not (data_dir / LOCK_FILE).exists():
+        return None  # a backup or a restored directory, in which no node has run
     if not _is_locked(data_dir / LOCK_FILE):
-        return "the node is not running"
+        return None if _has_every_commit(chain, data_dir) else "the node is not running"
     if (reason := _unready_reason(data_dir)) is not None:
         return reason
     last_index, deadline_s = chain.last_index, time.monotonic() + _COMMIT_WAIT_S
@@ -44,12 +50,28 @@ def wait_until_current(chain: ChainStore, data_dir: Path) -> str | None:
     return None
 
 
+def require_current(stale: str | None, what: str) -> None:
+    """Fail a command that has written its copy, if `wait_until_current` has returned a reason."""
+    if stale is not None:
+        raise CommandError(
+            f"{what} was written, but may lack acknowledged transactions, because {stale}. "
+            "For a current copy, use a node that is ready",
+            ExitCode.UNREACHABLE,
+        )
+
+
+def _has_every_commit(chain: ChainStore, data_dir: Path) -> bool:
+    """Return True for the chain of the only voter, without which nothing can be committed."""
+    voter, *others = roster_of(chain).latest.voters
+    is_only_voter = not others and remembers(chain, voter)
+    first_unsure = committed_index(chain, data_dir) + 1
+    return is_only_voter and not has_transactions(chain, first_unsure, chain.last_index)
+
+
 def _is_locked(file: Path) -> bool:
     try:
         with file.open("rb") as lock:
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except FileNotFoundError:
-        return False
     except OSError:  # If the lock file is unreadable, rely on the readiness check.
         return True
     return False

@@ -22,7 +22,7 @@ from tests.support.in_process_cluster import TIMEOUT_S, InProcessCluster, voters
 pytestmark = pytest.mark.asyncio
 
 
-async def bitnexus(*arguments, warns=False):
+async def bitnexus(*arguments, is_unconfirmed=False):
     """Run a command in a subprocess, because LMDB lets a process open a chain only once."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
@@ -32,8 +32,8 @@ async def bitnexus(*arguments, warns=False):
         stderr=asyncio.subprocess.PIPE,
     )
     _, errors = await process.communicate()
-    assert 0 == process.returncode, errors
-    assert errors.startswith(b"warning: ") if warns else b"" == errors
+    assert (15 if is_unconfirmed else 0) == process.returncode, errors
+    assert b"may lack" in errors if is_unconfirmed else b"" == errors
 
 
 async def test_a_backup_under_load_makes_a_member_that_fetches_only_the_rest(tmp_path, monkeypatch):
@@ -69,7 +69,8 @@ async def back_up_running_node(cluster, name, output):
     node = cluster.nodes[name]
     before = node._parts.stores.chain.hard_state.commit_index
     # An embedded node has no HTTP server that could confirm that it is current.
-    await bitnexus("backup", "--data-dir", node.config.data_dir, "--output", output, warns=True)
+    source = ("--data-dir", node.config.data_dir)
+    await bitnexus("backup", *source, "--output", output, is_unconfirmed=True)
     assert len(chain_of(output)) > before > 0
     assert node.applied_index > before
 

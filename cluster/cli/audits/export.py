@@ -21,10 +21,10 @@ from bitnexus.cluster.cli.node_options import (
 from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up, error_text
 from bitnexus.cluster.files import require_text_suffix
 from bitnexus.cluster.offline.audit import rebuild_block
-from bitnexus.cluster.offline.backup import chain_in, committed_index, is_backup, warn_of_duplicate
+from bitnexus.cluster.offline.backup import chain_in, committed_index, warn_of_duplicate
 from bitnexus.cluster.offline.export import ExportError, StoredSource, What, export
 from bitnexus.cluster.offline.export_proof import proof_path
-from bitnexus.cluster.offline.freshness import wait_until_current
+from bitnexus.cluster.offline.freshness import require_current, wait_until_current
 from bitnexus.cluster.output import counted, print_result, progress_bar, warn
 from bitnexus.consensus.block import Block, InvalidBlockError, check_content
 from bitnexus.node.client.errors import LedgerClientError, UnavailableError
@@ -133,7 +133,7 @@ def export_command(*, options: ExportOptions) -> None:
     secret = _secret_of(where) if isinstance(where, Path) else None
     try:
         with (
-            _opened(where, options) as source,
+            _opened(where, options) as (source, stale),
             progress_bar(f"export {what}", total=source.through + 1) as move,
         ):
             through = source.through
@@ -167,24 +167,26 @@ def export_command(*, options: ExportOptions) -> None:
         f"`bitnexus verify --export {output} --cluster-id HEX`",
         as_json=options.as_json,
     )
+    require_current(stale, "the export")
 
 
 @contextmanager
-def _opened(where: Path | str, options: ExportOptions) -> Iterator[StoredSource | NodeSource]:
+def _opened(
+    where: Path | str, options: ExportOptions
+) -> Iterator[tuple[StoredSource | NodeSource, str | None]]:
+    """Yield the source, and the reason why it may lack committed blocks."""
     if isinstance(where, Path) and options.uncommitted:
         with chain_in(where) as chain:
             if (committed := committed_index(chain, where)) < chain.last_index:
                 warn(f"the blocks after block {committed} may never have been committed")
-            yield StoredSource(chain, chain.last_index)
+            yield StoredSource(chain, chain.last_index), None
     elif isinstance(where, Path):
         with chain_in(where) as chain:
-            stale = None if is_backup(where) else wait_until_current(chain, where)
-            yield StoredSource(chain, committed_index(chain, where))
-        if stale:
-            warn(f"the export may lack the newest transactions, because {stale}")
+            stale = wait_until_current(chain, where)
+            yield StoredSource(chain, committed_index(chain, where)), stale
     else:
         with closing(NodeSource(where, timeout_s=options.timeout)) as source:
-            yield source
+            yield source, None
 
 
 def _secret_of(data_dir: Path) -> bytes | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -23,7 +23,7 @@ from bitnexus.cluster.offline.backup import (
 )
 from bitnexus.cluster.offline.chain_builder import ChainRefusedError, roster_of
 from bitnexus.cluster.offline.force_recovery import NO_RECOVERY_KEY
-from bitnexus.cluster.offline.freshness import wait_until_current
+from bitnexus.cluster.offline.freshness import require_current, wait_until_current
 from bitnexus.cluster.output import counted, print_result, progress_bar, warn
 from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.recovery.repository.check import CheckResult, RepositoryCheck
@@ -34,8 +34,6 @@ from bitnexus.node.system.files.staged import require_empty_directory
 if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.storage.chain.store import ChainStore
-
-_STALE: Final = "the backup may lack transactions after {}, because {}"
 
 
 def backup_command(
@@ -56,8 +54,8 @@ def backup_command(
     """Back up and verify the committed blocks of a running or stopped node.
 
     A backup contains no key and no votes. Restore it with --from-backup in `bitnexus cluster add`,
-    `node init` or `node recover`. Warns if the node is stopped or not ready, because the backup
-    may then lack the newest transactions. S3 settings come from the AWS_* environment variables.
+    `node init` or `node recover`. If the node may lack the newest transactions, the command writes
+    the backup and exits with 15. S3 settings come from the AWS_* environment variables.
 
     --output copies a chain with a reused id and warns, but no node can be restored from that copy.
     """
@@ -76,7 +74,7 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
     created = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     try:
         with chain_in(data_dir) as chain:
-            stale = None if is_backup(data_dir) else wait_until_current(chain, data_dir)
+            stale = wait_until_current(chain, data_dir)
             head = head_at(chain, committed_index(chain, data_dir))
             sealed = time_text(chain.tip(head.index).timestamp_us)
             with progress_bar("back up", total=head.index + 1) as move:
@@ -93,17 +91,16 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
         raise CommandError(f"the chain failed verification: {error}", ExitCode.CORRUPT) from error
     size_bytes = sum(file.bytes for file in manifest.files)
     held = f"{counted(manifest.transactions, 'transaction')}, {counted(size_bytes, 'byte')}"
-    if warning := stale and _STALE.format(sealed, stale):
-        warn(warning)
     document = {"folder": str(output.absolute()), "manifest": manifest}
     print_result(
-        document | {"last_block_time": sealed, "warning": warning, "recovery_key": recovery_key},
+        document | {"last_block_time": sealed, "warning": stale, "recovery_key": recovery_key},
         f"{output} contains the cluster {manifest.cluster!r} through block {manifest.through}, "
         f"{manifest.hash}",
         f"      {held}; every block was verified",
         f"      its last block was sealed at {sealed}",
         as_json=as_json,
     )
+    require_current(stale, "the backup")
 
 
 def back_up_to_repository(data_dir: Path, location: str, *, as_json: bool) -> None:
@@ -111,7 +108,7 @@ def back_up_to_repository(data_dir: Path, location: str, *, as_json: bool) -> No
     repository = open_repository(checked_location(location, option="--repository"))
     blocks = segments = size_bytes = 0
     with cleaning_up(), chain_in(data_dir) as chain:
-        stale = None if is_backup(data_dir) else wait_until_current(chain, data_dir)
+        stale = wait_until_current(chain, data_dir)
         through, cluster_id = committed_index(chain, data_dir), chain.cluster_id
         last = newest_block(repository, chain, through, may_repair=True)
         first = 0 if last is None else last.index + 1
@@ -126,15 +123,13 @@ def back_up_to_repository(data_dir: Path, location: str, *, as_json: bool) -> No
         check = _check(repository, chain, data_dir, last=last, through=through)
         recovery_key = check_recovery_key(chain)
     sealed = time_text(last.timestamp_us)
-    if warning := stale and _STALE.format(sealed, stale):
-        warn(warning)
     document = {"repository": location, "cluster_id": cluster_id.hex()}
     head = {"through": last.index, "hash": last.hash.hex(), "last_block_time": sealed}
     added = {"new_blocks": blocks, "new_segments": segments, "new_bytes": size_bytes}
     unchecked = check.unchecked_blocks + check.newer_blocks
     checked = {"rewritten_blocks": check.rewritten_blocks, "unchecked_blocks": unchecked}
     print_result(
-        document | head | added | checked | {"warning": warning, "recovery_key": recovery_key},
+        document | head | added | checked | {"warning": stale, "recovery_key": recovery_key},
         f"{location} ends at block {last.index}, {last.hash.hex()}",
         f"      this run added {counted(blocks, 'block')} in {counted(segments, 'segment')}, "
         f"{counted(size_bytes, 'byte')}",
@@ -144,6 +139,7 @@ def back_up_to_repository(data_dir: Path, location: str, *, as_json: bool) -> No
         f"{counted(unchecked, 'block')} still unchecked",
         as_json=as_json,
     )
+    require_current(stale, "the backup")
 
 
 def _check(
