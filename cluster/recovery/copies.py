@@ -125,6 +125,16 @@ def unreadable_repository(error: RepositoryError) -> CommandError:
     )
 
 
+def empty_repository(location: str) -> CommandError:
+    """Return the refusal of a recovery whose backup repository may be an unmounted volume."""
+    return CommandError(
+        f"the backup repository {location} has no blocks, so the recovery could discard its "
+        "payments. Nothing was changed. Check its location and its mount. If the repository is "
+        "new, pass --ignore-repository",
+        ExitCode.REPOSITORY_UNAVAILABLE,
+    )
+
+
 def span_text(span: Span, block: str = "block") -> str:
     """Return a text such as "2 blocks with 1 transaction"."""
     return f"{counted(span.blocks, block)} with {counted(span.transactions, 'transaction')}"
@@ -206,7 +216,10 @@ def _repository_fork_text(location: str, fork: Fork) -> str:
         "move the node's `chain` directory aside, and recover with "
         f"--from-backup {shlex.quote(location)}"
     )
-    replace = "keep the repository, and set backup_repository in node.toml to a new location"
+    replace = (
+        "keep the repository, set backup_repository in node.toml to a new location, and pass "
+        "--ignore-repository"
+    )
     if not fork.in_chain.transactions:
         return f"{found}. To keep the repository's blocks, {restore}"
     if not fork.in_copy.transactions:

@@ -16,7 +16,7 @@ from bitnexus.cluster.offline.restore import (
     refuse_other_cluster,
     restore_errors,
 )
-from bitnexus.cluster.recovery.copies import unreadable_repository
+from bitnexus.cluster.recovery.copies import empty_repository, unreadable_repository
 from bitnexus.cluster.recovery.procedure import RecoveryRequest, RecoveryResult, run_recovery
 from bitnexus.consensus.membership.members import Genesis, genesis_of
 from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
@@ -46,7 +46,8 @@ def restore_cluster(
     refuse_other_cluster(source, cluster_id)
     if backups and not request.ignores_repository:
         may_grow = postgres_dsn is not None and not request.ignores_postgres
-        _check_repository(backups["backup_repository"], source, may_grow=may_grow)
+        location, may_be_new = backups["backup_repository"], request.until is not None
+        _check_repository(location, source, may_grow=may_grow, may_be_new=may_be_new)
     genesis = _genesis_in(source)
     results: list[RecoveryResult] = []
 
@@ -67,7 +68,7 @@ def restore_cluster(
 
 
 def _check_repository(
-    location: str, source: BackupSource | RepositorySource, *, may_grow: bool
+    location: str, source: BackupSource | RepositorySource, *, may_grow: bool, may_be_new: bool
 ) -> None:
     """Refuse a repository of another cluster, or one with blocks that the restore would discard.
 
@@ -76,7 +77,9 @@ def _check_repository(
     repository, head = open_repository(location), source.head
     try:
         if (manifest := repository.manifest()) is None:
-            return
+            if may_be_new:
+                return
+            raise empty_repository(location)  # before a long restore
         first = next(repository.starts(), None)
         end = -1 if first is None else repository.last_of(first).index
     except RepositoryUnavailableError as error:

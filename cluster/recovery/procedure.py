@@ -31,7 +31,7 @@ from bitnexus.cluster.offline.restore import (
 )
 from bitnexus.cluster.offline.tail import Tail
 from bitnexus.cluster.output import progress_bar, warn
-from bitnexus.cluster.recovery.copies import Copies, compare_copies
+from bitnexus.cluster.recovery.copies import Copies, compare_copies, empty_repository
 from bitnexus.cluster.recovery.tokens import RecoveredTokens, keep_revocations, plan_tokens
 from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
@@ -41,6 +41,7 @@ from bitnexus.node.peers.disk_ids import DISK_IDS_FILE
 from bitnexus.node.recovery.bootstrap import Bootstrap, load_bootstrap, remembers
 from bitnexus.node.recovery.repository.errors import NotInRepositoryError
 from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE, is_small
+from bitnexus.node.system.files.chain_origin import ORIGIN_FILE
 from bitnexus.node.system.files.damaged_blocks import load_damaged
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
@@ -189,6 +190,7 @@ def _commit(
     mark_used(config.identity_file)
     # Disk ids recorded in the old incarnation no longer apply.
     (config.data_dir / DISK_IDS_FILE).unlink(missing_ok=True)
+    (config.data_dir / ORIGIN_FILE).unlink(missing_ok=True)  # the recovery has compared the copies
     clear_alarms(config.data_dir)
     return replace(plan, block=block)
 
@@ -329,8 +331,11 @@ def _verify(
         restored=restored,
         cut_short=cut_short,
     )
-    if copies.is_repository_empty:
-        warn(f"{config.backup_repository} has no blocks. Check its location and its mount")
+    if copies.is_repository_empty and not (request.ignores_repository or request.until):
+        refusal = empty_repository(str(config.backup_repository))
+        if request.is_confirmed:
+            raise refusal
+        warn(str(refusal))
     if copies.refusal is not None:
         if request.is_confirmed:
             raise CommandError(f"{copies.refusal}. Nothing was changed", ExitCode.OTHER_CLUSTER)

@@ -22,6 +22,7 @@ from bitnexus.node.recovery.repository.messages import (
     Checked,
     Damaged,
     Diverges,
+    HarmlessBranch,
     Reached,
     Report,
     Unreachable,
@@ -82,6 +83,7 @@ class ContinuousBackup:
         self._divergence: Divergence | None = None
         self.is_contained = False
         """True if the repository had blocks in the last run, and the chain had all of them."""
+        self.confirms_chain = False
         self._compared = asyncio.Event()
         """Set if `find_divergence` has not yet returned the result of the latest comparison."""
         self._is_comparing = False
@@ -262,6 +264,8 @@ class ContinuousBackup:
                 self.was_read.set()
             case Diverges(divergence):
                 self._note_comparison(divergence)
+            case HarmlessBranch():
+                self.confirms_chain = True
             case Checked():
                 self._note_check(report)
             case Damaged(damage):
@@ -272,6 +276,7 @@ class ContinuousBackup:
         if self._is_comparing:
             self._is_comparing, self._divergence = False, divergence
             self.is_contained = has_end
+            self.confirms_chain |= has_end
             self._compared.set()
 
     def _note_end(self, index: int, *, sealed_s: float) -> None:

@@ -127,7 +127,7 @@ def test_drill_stops_nothing_but_a_restore_stops_the_old_cluster_through_its_rep
 
     def restore(name, *options):
         source = ("--from-backup", repository, "--recovery-key", bank.folder / "recovery.key")
-        command = ("cluster", "restore", tmp_path / name, "--unsafe", "--json")
+        command = ("cluster", "restore", tmp_path / name, "--unsafe", "--ignore-postgres", "--json")
         made = expect(*command, *source, *free_address(), *options)
         return Bank(tmp_path / name), made.document["incarnation"]
 

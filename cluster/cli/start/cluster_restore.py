@@ -60,7 +60,7 @@ class RestoredCluster:
     until: UntilOption = None
     backup_repository: Annotated[
         str | None,
-        typer.Option(metavar=LOCATION, help="Continue backups here. (default: no backups)"),
+        typer.Option(metavar=LOCATION, help="Continue backups here, and keep its newer blocks."),
     ] = None
     postgres: PostgresOption = None
     ignore_postgres: IgnorePostgresOption = False
@@ -86,6 +86,7 @@ def restore(*, options: RestoredCluster) -> None:
             "docs/operate/restoring.md#from-a-backup"
         )
         raise CommandError(f"{detail}, then pass --unsafe", ExitCode.USAGE)
+    _require_copies(options)
     (machine,) = plan_machines(
         [options.node],
         names=[options.name],
@@ -126,15 +127,26 @@ def restore(*, options: RestoredCluster) -> None:
     _print_next_steps(options, machine)
 
 
+def _is_drill(options: RestoredCluster) -> bool:
+    return options.insist and not options.replace_production
+
+
+def _require_copies(options: RestoredCluster) -> None:
+    """Require a decision about each copy, because a backup does not show which copies exist."""
+    missing = []
+    if not (options.postgres or options.ignore_postgres):
+        missing.append("--postgres DSN, or --ignore-postgres if the cluster had no PostgreSQL copy")
+    if not (options.backup_repository or options.ignore_repository):
+        missing.append("--backup-repository LOCATION, or --ignore-repository for no backups")
+    if missing and not (options.until or _is_drill(options)):
+        detail = "the cluster's copies may have newer payments than the backup"
+        raise CommandError(f"{detail}. Pass {'. Also pass '.join(missing)}", ExitCode.USAGE)
+
+
 def _print_next_steps(options: RestoredCluster, machine: Machine) -> None:
     place = options.directory / machine.name
     print_line(f"{SETTINGS_NOT_RESTORED} {place}/node.toml")
-    may_be_drill = options.insist and not options.replace_production
-    if not (options.postgres or options.ignore_postgres or options.until or may_be_drill):
-        print_line(
-            "if the cluster had a PostgreSQL copy, that copy may have newer payments: do not start "
-            f"this node, but delete {options.directory} and repeat the restore with --postgres"
-        )
+    may_be_drill = _is_drill(options)
     print_line("next:")
     if is_loopback(machine.host):
         print_line(f"    bitnexus node run --data-dir {place}")

@@ -102,10 +102,13 @@ def divergence_at(block: Block, *, end_index: int, end_hash: bytes) -> Divergenc
     return Divergence(block.index, block.hash, block.previous_hash, sealer, end_index, end_hash)
 
 
-def repository_divergence(repository: Repository, chain: ChainStore) -> Divergence | None:
+def repository_divergence(
+    repository: Repository, chain: ChainStore, on_harmless: Callable[[], None] = lambda: None
+) -> Divergence | None:
     """Compare a repository with all saved blocks.
 
-    Return None if no valid difference is found. For a harmless branch, see `BranchCheck.harmless`.
+    Return None if no valid difference is found. For a harmless branch, call `on_harmless` and
+    return `BranchCheck.harmless`.
     """
     try:
         listing, last = Listing(repository.objects), chain.last_index
@@ -117,6 +120,7 @@ def repository_divergence(repository: Repository, chain: ChainStore) -> Divergen
         found = divergence_at(repository.block(first), end_index=end.index, end_hash=end.hash)
         branch, indexes = BranchCheck(chain, first), range(first, end.index + 1)
         if found is not None and _is_harmless(repository, listing, branch, indexes):
+            on_harmless()
             found = branch.harmless(found)
     except (RepositoryError, StorageError):  # the backup run reports the failure
         return None

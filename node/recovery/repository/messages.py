@@ -18,6 +18,10 @@ class Diverges(msgspec.Struct, tag=True):
     divergence: Divergence
 
 
+class HarmlessBranch(msgspec.Struct, tag=True):
+    """The repository's blocks that the chain lacks have no transaction."""
+
+
 class Reached(msgspec.Struct, tag=True):
     """The repository's last block after a step. The index is -1 if the repository is empty."""
 
@@ -39,4 +43,4 @@ class Damaged(msgspec.Struct, tag=True):
     damage: ChainDamage
 
 
-Report = Unreachable | Diverges | Reached | Checked | Damaged
+Report = Unreachable | Diverges | HarmlessBranch | Reached | Checked | Damaged

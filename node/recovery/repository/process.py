@@ -27,6 +27,7 @@ from bitnexus.node.recovery.repository.messages import (
     Checked,
     Damaged,
     Diverges,
+    HarmlessBranch,
     Reached,
     Unreachable,
 )
@@ -109,7 +110,8 @@ def _compare_end(repository: Repository, chain: ChainStore, through: int) -> Blo
 
 
 def _report_divergence(repository: Repository, chain: ChainStore) -> None:
-    if (found := repository_divergence(repository, chain)) is not None:
+    found = repository_divergence(repository, chain, lambda: send_to_parent(HarmlessBranch()))
+    if found is not None:
         send_to_parent(Diverges(found))
 
 

@@ -44,12 +44,14 @@ class Histories:
         )
         self.backup: ContinuousBackup | None = None
         self.checkpointer: Checkpointer | None = None
-        self.copy_tasks: list[Callable[[], Coroutine[None, None, None]]] = []
+        self.copy_tasks: list[Callable[[], Coroutine[None, None, None]]] = [
+            partial(self.rollbacks.copied.follow, loop, chain)
+        ]
         """The tasks of the configured copies. A copy's comparison must start before its writer."""
         if config.backup_repository is not None:
             self.backup = ContinuousBackup(
                 config,
-                is_leader=lambda: raft.leadership is not None and self.takeover.may_publish,
+                is_leader=lambda: raft.leadership is not None and self.rollbacks.may_publish,
                 applied_index=lambda: loop.applied_index,
                 on_damage=chain.on_damage,
             )
@@ -63,8 +65,12 @@ class Histories:
                 dsn, blocks, cluster_id=chain.cluster_id, random=core.random
             )
             comparison = PostgresComparison(dsn, self.checkpointer, raft, chain)
-            write = partial(self.takeover.run_when_active, self.checkpointer.run)
+            write = partial(self._write_to_postgres, self.checkpointer)
             self.copy_tasks += [partial(self.rollbacks.run, comparison), write]
+
+    async def _write_to_postgres(self, checkpointer: Checkpointer) -> None:
+        await self.rollbacks.copied.confirmed.wait()
+        await self.takeover.run_when_active(checkpointer.run)
 
     @property
     def metrics(self) -> dict[str, int]:

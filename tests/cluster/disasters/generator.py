@@ -281,6 +281,7 @@ class Run:
     def _roll_back(self, voter):
         shutil.rmtree(voter.directory)
         voter.directory.with_suffix(".snapshot").rename(voter.directory)
+        (voter.directory / "chain-origin").unlink()  # a volume snapshot is no detectable copy
         return self.ledger.in_directory(voter.directory)
 
     def _pay_more(self):

@@ -113,7 +113,7 @@ class Site:
         self.repository = self.dsn = None
         self.interfere = self.type
         """Runs each line of the manual. A mistake replaces it."""
-        self.needs_recovery_key = False
+        self.needs_recovery_key = self.is_repository_new = False
         self.resources = ExitStack()
         self._ports, self._copies = [], 0
         self.env = {k: v for k, v in os.environ.items() if not k.startswith(("BITNEXUS_", "AWS_"))}
@@ -192,7 +192,9 @@ class Site:
         if on is not None:
             line = re.sub(r"/var/lib/bitnexus/node|\bnode1\b", str(on.directory), line)
         if not self.dsn and line.startswith("bitnexus cluster restore"):
-            line = line.replace(' --postgres "$DSN"', "")
+            line = line.replace('--postgres "$DSN"', "--ignore-postgres")
+        if self.is_repository_new and "node recover " in line:
+            line += " --ignore-repository"
         if self.needs_recovery_key and re.search("node recover .* --from-backup", line):
             line += f" --recovery-key {self.base}/recovery.key"
         line = re.sub(rf"--node ({_ADDRESS})", node_options, line)

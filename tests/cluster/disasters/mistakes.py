@@ -109,7 +109,6 @@ class Mistake:
     def leave_mount_point(self):
         self.unmount()
         (self.site.base / "volume").mkdir()
-        self.is_unreadable = False
 
     def recover_rival(self):
         self.others = self.others[:1]

@@ -76,6 +76,8 @@ class Operator:
             self._set_aside_copies()
         elif "set backup_repository in node.toml to a new location" in text:
             site.new_repository()
+        elif "If the repository is new" in text and not site.is_repository_new:
+            site.is_repository_new = True
         elif refusal.code == 14 and re.search("connection|copy has .* with 0 transactions,", text):
             site.new_database()
         else:

@@ -181,7 +181,6 @@ def test_directories_that_start_before_their_recovery(cluster):
         cluster.operator.start(machines)
 
     ledger.must_pay(follower, "after-the-packing")
-    first_index = ledger.last_index
     cluster.lose_everything()
     start_unpacked(follower)
     assert not ledger.pay(follower)
@@ -198,9 +197,8 @@ def test_directories_that_start_before_their_recovery(cluster):
     volume = cluster.site.repository.parent
     unmounted = volume.rename(volume.with_name("unmounted"))
     start_unpacked(*copies)
-    block_until(lambda: ledger.pay(follower) and ledger.last_index > first_index)
-    ledger.must_pay(follower, "after-the-packing")
-    assert ledger.last_index > first_index, "the id has a second receipt"
+    block_until(lambda: all(machine.alarm("PENDING") for machine in copies))
+    assert not ledger.pay(follower)
 
     cluster.lose(*copies)
     unmounted.rename(volume)

@@ -167,7 +167,7 @@ def test_recovery_from_backup_is_refused_while_a_member_answers(tmp_path, number
 
 @pytest.mark.parametrize("copy", ['backup_repository = "{}/copy"', 'postgres_dsn = "host={}"'])
 def test_recovery_with_a_copy_needs_confirmation_while_a_member_answers(tmp_path, copy):
-    confirmed = ("--unsafe", "--yes", "--ignore-postgres")
+    confirmed = ("--unsafe", "--yes", "--ignore-postgres", "--ignore-repository")
     there = FakeNode()
     with serving(there) as (url,):
         member_chain = MembershipChain(3, http_of_3=url.removeprefix("http://"))
@@ -177,7 +177,7 @@ def test_recovery_with_a_copy_needs_confirmation_while_a_member_answers(tmp_path
         with (folder / "node.toml").open("a") as file:
             file.write(copy.format(tmp_path))
         refused = recover(folder, *confirmed, "--although-they-answer")
-        error = refused.stderr.splitlines()[-1]  # after the warning about an empty repository
+        error = refused.stderr.splitlines()[-1]
         assert (ExitCode.REFUSED, True) == (refused.code, "--replace-production" in error)
         assert not (folder / "chain").exists()
         assert 0 == recover(folder, *confirmed, "--replace-production").code

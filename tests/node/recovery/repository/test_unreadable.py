@@ -110,16 +110,21 @@ def test_the_option_does_not_retry_refused_connections(survivor, s3, monkeypatch
         assert "accepts no connection" in survivor.recover("--ignore-repository").stderr
 
 
-def test_an_empty_repository_only_warns(survivor):
-    done = survivor.recover("--yes")
-    assert (0, True, True) == (done.code, "has no blocks" in done.stderr, "IS EMPTY" in done.stdout)
+def test_an_empty_repository_needs_the_option(survivor):
+    plan = survivor.recover()
+    assert "IS EMPTY" in plan.stdout
+    assert "has no blocks" in plan.stderr
+    code, error = survivor.refusal()
+    assert 30 == code
+    assert "pass --ignore-repository" in error
+    assert 0 == survivor.recover("--yes", "--ignore-repository").code
 
 
-def test_an_empty_repository_also_warns_during_a_restore(survivor, tmp_path):
+def test_an_empty_repository_also_stops_a_restore(survivor, tmp_path):
     back_up(survivor.folder, tmp_path / "older")
     shutil.rmtree(survivor.folder / "chain")
-    done = survivor.recover("--yes", "--json", "--from-backup", tmp_path / "older")
-    assert (0, True) == (done.code, "has no blocks" in done.stderr)
+    assert 30 == survivor.recover("--yes", "--from-backup", tmp_path / "older").code
+    assert not (survivor.folder / "chain").exists()
 
 
 def test_the_option_counts_the_readable_blocks_after_a_gap(survivor, member_chain):

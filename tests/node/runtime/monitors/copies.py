@@ -1,5 +1,6 @@
 """Copies of a chain in a repository or in PostgreSQL, with which a node compares its history."""
 
+import shutil
 import socket
 
 import pytest
@@ -42,6 +43,20 @@ async def write_session(configs, **copy):
     return receipt
 
 
+async def lose_a_write(configs, copy, *, is_volume_snapshot=True):
+    """Restore snapshots in which a third node lags. Return a receipt that only the copy has."""
+    await write_session(configs[:2])
+    for config in configs:
+        shutil.copytree(config.data_dir, config.data_dir.with_suffix(".snapshot"))
+    receipt = await write_session(configs[:2], **copy)
+    for config in configs:
+        shutil.rmtree(config.data_dir)
+        config.data_dir.with_suffix(".snapshot").rename(config.data_dir)
+        if is_volume_snapshot:  # it keeps each file's inode and birth time
+            (config.data_dir / "chain-origin").unlink(missing_ok=True)
+    return receipt
+
+
 @pytest.fixture
 def dead_store(monkeypatch):
     """A socket that refuses connections until `listen`, and settings of both copies on it."""
@@ -56,7 +71,7 @@ def dead_store(monkeypatch):
 
 
 class CopyEndingWith:
-    setting, is_contained = "backup_repository", False
+    setting, is_contained, confirms_chain = "backup_repository", False, False
 
     def __init__(self, *blocks):
         """Each comparison reports the next of these blocks as missing."""

@@ -23,6 +23,7 @@ from tests.node.runtime.monitors.copies import (
     CopyEndingWith,
     copy,
     dead_store,
+    lose_a_write,
     quick_polls_and_patient_reads,
     write_session,
 )
@@ -33,18 +34,6 @@ from tests.support.waiting import until
 __all__ = ["copy", "dead_store", "quick_polls_and_patient_reads"]
 
 pytestmark = pytest.mark.asyncio
-
-
-async def lose_a_write(configs, copy):
-    """Restore snapshots in which a third node lags. Return a receipt that only the copy has."""
-    await write_session(configs[:2])
-    for config in configs:
-        shutil.copytree(config.data_dir, config.data_dir.with_suffix(".snapshot"))
-    receipt = await write_session(configs[:2], **copy)
-    for config in configs:
-        shutil.rmtree(config.data_dir)
-        config.data_dir.with_suffix(".snapshot").rename(config.data_dir)
-    return receipt
 
 
 async def command(*arguments):
