@@ -123,7 +123,7 @@ class FakeNode:
         self.transactions_per_second = ()
         self.obstacle = None
         self.commit_ahead = 0
-        self.is_full = False
+        self.is_full = self.is_removed = False
         self.arriving = self.decoding = 0
         self.credentials_alarm = None
         self.token_state = TokenState()
