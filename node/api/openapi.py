@@ -258,8 +258,9 @@ def _parameter(parameter: Parameter) -> dict[str, Any]:
             if parameter.default is not None:
                 schema["default"] = parameter.default
         case ChoiceParam():
-            options = list(parameter.options)
-            schema = {"type": "string", "enum": options, "default": options[0]}
+            schema = {"type": "string", "enum": list(parameter.options)}
+            if parameter.has_default:
+                schema["default"] = parameter.options[0]
         case TextParam():
             schema = {"type": "string"}
         case KeyedParam():  # in the default style, each property is a query parameter

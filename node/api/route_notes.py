@@ -10,10 +10,7 @@ _BACKWARD_SCAN: Final = (
     " receives only the transfers that it may read by id."
 )
 _BY_DATE: Final = (
-    "If a read by booking date exceeds `timeout_ms`, a retry at the same node continues it. If you"
-    " select days by recording time and the booking dates give another balance or held amount, the"
-    " first page has that figure in `notice`. If this comparison takes more than 0.25 s, the notice"
-    " states that the figures may differ."
+    "If a read by booking date exceeds `timeout_ms`, a retry at the same node continues it."
 )
 _COSIGNED: Final = (
     "With `quorum=majority`, the response is 503 `no-majority` if too few voters sign, and `detail`"
@@ -35,14 +32,15 @@ ROUTE_NOTES: Final = {
     "readAccount": _BY_DATE,
     "listEntries": _BY_DATE,
     "getStatement": (
-        "A statement omits the entries that open or update the account, so a page can have fewer"
+        "Without a period, `by` defaults to `date`."
+        " A statement omits the entries that open or update the account, so a page can have fewer"
         f" rows than `limit`. {_BY_DATE}"
     ),
     "proveStatement": (
         "To build a proof file, write the response as one line. While `next` is not null, repeat"
         " the request with `after` and with the `size` of the first page, and append each response."
-        " Any node can serve any page. The header `Bitnexus-Notice` is set if the figures by"
-        f" booking date may differ from those by recording time.\n\n{_COSIGNED}"
+        " Any node can serve any page."
+        f"\n\n{_COSIGNED}"
         f"\n\n{_EARLIER_SIZE}"
     ),
     "listHolds": _BACKWARD_SCAN,
@@ -68,8 +66,8 @@ ROUTE_NOTES: Final = {
     ),
     "readTrialBalance": (
         "`sums` covers one page, so add up the pages. A page of past balances omits accounts that"
-        " were opened later. If you select a day by recording time and there are more pages,"
-        f" `notice` states that the figures by booking date may differ. {_NAME_SCAN}"
+        " were opened later."
+        f" {_NAME_SCAN}"
     ),
     "readAccountTree": "A row's `sums` include its `own` account.",
     "recordTransactions": (

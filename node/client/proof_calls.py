@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from io import BytesIO
-from typing import TYPE_CHECKING, BinaryIO, Literal
+from typing import TYPE_CHECKING, BinaryIO
 
 from bitnexus.node.client.errors import NotProvedError, ProtocolError, UsageError
 from bitnexus.node.client.http_calls import (
@@ -16,6 +16,7 @@ from bitnexus.node.client.http_calls import (
 )
 from bitnexus.node.client.threads import to_thread
 from bitnexus.node.protocol.input.identifiers import to_hash
+from bitnexus.node.protocol.input.times import basis_for
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.statements import ProvedEntry, ProvedStatement
     from bitnexus.node.protocol.input.identifiers import HashLike, IdLike
+    from bitnexus.node.protocol.input.times import By
     from bitnexus.node.protocol.shapes import BlockDetail
 
 
@@ -107,7 +109,7 @@ class ProofCalls(HttpCalls):
         since: Moment | None = None,
         until: Moment | None = None,
         at_index: int | None = None,
-        by: Literal["date", "time"] = "time",
+        by: By | None = None,
         cluster_id: HashLike | None = None,
         policy: Policy | None = None,
         short: bool | None = None,
@@ -116,9 +118,9 @@ class ProofCalls(HttpCalls):
     ) -> ProvedStatement:
         """Fetch and verify the proof of all entries in an inclusive period.
 
-        `by` selects recording time or booking date. A proof by booking date contains only the
-        period, and members attest the rest. With `short=False`, it discloses the account's whole
-        history instead. With `at_index`, the proof ignores all later blocks.
+        Days are booking dates and times are recording times, unless `by` is set. A proof by booking
+        date contains only the period, and members attest the rest. With `short=False`, it discloses
+        the account's whole history instead. With `at_index`, the proof ignores all later blocks.
 
         To save memory, `out` receives the proof instead of `document`, and `on_entry` receives the
         entries instead of `entries`, on another thread. Trust them only after this call returns.
@@ -144,7 +146,7 @@ class ProofCalls(HttpCalls):
         *,
         at: Moment | None = None,
         at_index: int | None = None,
-        by: Literal["date", "time"] = "time",
+        by: By | None = None,
         cluster_id: HashLike | None = None,
         policy: Policy | None = None,
         short: bool | None = None,
@@ -165,7 +167,7 @@ class ProofCalls(HttpCalls):
         self,
         account: str,
         period: tuple[Moment | None, Moment | None],
-        by: str,
+        by: By | None,
         cluster_id: HashLike | None,
         policy: Policy | None,
         *,
@@ -179,19 +181,19 @@ class ProofCalls(HttpCalls):
         from bitnexus.node.proofs.shapes import SHORT_FORMATS
         from bitnexus.node.proofs.statements import StatementVerifier
 
+        by = basis_for(by, *period, default="date" if short else "time")
         if short and by != "date":
-            raise UsageError('a short proof selects by booking date. Pass by="date"')
+            raise UsageError('a short proof selects by booking date. Pass days, without by="time"')
         short = by == "date" if short is None else bool(short)
         (first, last), expected = map(moment_text, period), _cluster(cluster_id)
         wanted = (account, balance_only, short, by, *_period(first, last, by))
         path = f"{LEDGER_PATH}accounts/{path_segment(account)}/proof"
         parameters = query_of(**{"from": first}, to=last, balance_only=str(balance_only).lower())
-        parameters |= query_of(by=None if by == "time" else by)
+        parameters |= query_of(by=by)
         parameters |= query_of(short=str(short).lower() if by == "date" else None)
         size = None if at_index is None else at_index + 1
         parameters |= query_of(size=size) | policy_parameters(policy)
         response = await self._fetch(path, parameters, is_timed=True)
-        self._log_notice("A proof", response.headers.get("bitnexus-notice"))
         verifier = StatementVerifier(expected or self._pin.cluster_id, policy, on_entry)
         document = BytesIO()
         try:

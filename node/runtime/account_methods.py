@@ -41,7 +41,7 @@ from bitnexus.node.protocol.input.identifiers import describe_id
 from bitnexus.node.protocol.input.operation_lists import Draft, ListMethods, check_size
 from bitnexus.node.protocol.input.operations import operation_id_bytes
 from bitnexus.node.protocol.input.signing import sign_all
-from bitnexus.node.protocol.input.times import parse_moment
+from bitnexus.node.protocol.input.times import basis_for, parse_moment
 from bitnexus.node.protocol.input.write_methods import WriteMethods
 from bitnexus.node.protocol.operation_results import OperationResult
 from bitnexus.node.protocol.outcomes import Decided, LedgerError, Refusal, RefusedError
@@ -57,10 +57,10 @@ if TYPE_CHECKING:
     from bitnexus.consensus.accounts.results import AccountState
     from bitnexus.node.books.account_reads import AccountReader
     from bitnexus.node.protocol.account_types import TrialBalance
-    from bitnexus.node.protocol.input.account_requests import By, NewTransfer
+    from bitnexus.node.protocol.input.account_requests import NewTransfer
     from bitnexus.node.protocol.input.identifiers import IdLike, IdSource
     from bitnexus.node.protocol.input.signing import KeyedSigners
-    from bitnexus.node.protocol.input.times import Moment, TimeLike
+    from bitnexus.node.protocol.input.times import By, Moment, TimeLike
     from bitnexus.node.protocol.input.write_methods import Result
     from bitnexus.node.protocol.operation_results import AnyResult
     from bitnexus.node.protocol.outcomes import Outcome, ReceiptStatus
@@ -188,7 +188,7 @@ class AccountMethods(ListMethods):
         *,
         at: TimeLike | None = None,
         at_index: int | None = None,
-        by: By = "time",
+        by: By | None = None,
         timeout_s: float = TIMEOUT_S,
     ) -> Account:
         """Return an account now, after a day or time, or after a block. Raises LookupError."""
@@ -212,11 +212,12 @@ class AccountMethods(ListMethods):
         *,
         since: TimeLike | None = None,
         until: TimeLike | None = None,
-        by: By = "time",
+        by: By | None = None,
         newest_first: bool = True,
         timeout_s: float = TIMEOUT_S,
     ) -> AsyncIterator[Entry]:
         """Yield an account's entries. `since` and `until` are inclusive. Raises LookupError."""
+        by = basis_for(by, since, until)
         first, last = _moment("since", since, by), _moment("until", until, by)
         index = await self.read_barrier(timeout_s=timeout_s)
         await self._existing(account, index)
@@ -312,7 +313,7 @@ class AccountMethods(ListMethods):
         match: str | None = None,
         at: TimeLike | None = None,
         at_index: int | None = None,
-        by: By = "time",
+        by: By | None = None,
         timeout_s: float = TIMEOUT_S,
     ) -> TrialBalance:
         """Return the accounts as of one block, and the sums of their balances per currency."""
@@ -415,9 +416,10 @@ class AccountMethods(ListMethods):
             after = names[-1] if count == len(matching) else matching[count - 1]
 
     async def _pin(
-        self, at: TimeLike | None, at_index: int | None, by: By, timeout_s: float
+        self, at: TimeLike | None, at_index: int | None, by: By | None, timeout_s: float
     ) -> tuple[int, str | None]:
         """Return the block and the booking date that a query selects."""
+        by = basis_for(by, at)
         moment = _moment("at", at, by)
         if at_index is not None and at_index < 0:
             raise ValueError("at_index: must not be negative")

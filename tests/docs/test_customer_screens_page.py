@@ -46,7 +46,6 @@ def test_the_examples_print_their_comments_and_serve_only_the_customers_postings
     assert 0 == done.returncode, done.stderr
     *printed, fastapi, django = done.stdout.splitlines()
     assert re.findall(r"print\(.*  # (.*)", program) == printed
-    assert 1 == done.stderr.count('pass by="date"')
     assert fastapi == django
     amounts = [one["amount"] for item in json.loads(django)["items"] for one in item["postings"]]
     assert ["-12.50", "5.00", "50.00"] == amounts

@@ -31,6 +31,7 @@ from bitnexus.cluster.output import (
     write_json,
 )
 from bitnexus.node.protocol.input.identifiers import IdSource
+from bitnexus.node.protocol.input.times import basis_for
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.statements import ProvedStatement
-    from bitnexus.node.protocol.account_types import Account, Statement, TrialBalance
+    from bitnexus.node.protocol.account_types import Account
 
 _NO_FLOOR: Final = "none"
 _FLOOR_HELP: Final = "The lowest available amount that a transfer may leave, or none for no limit."
@@ -155,45 +156,21 @@ class PastOptions:
     @property
     def basis(self) -> Literal["date", "time"]:
         """Whether `--at` is a booking date or a recording time."""
-        return basis_for(self.by, self.at)
+        return basis_for(self.by, self.at, default="date")
 
     async def account(self, ledger: LedgerClient, name: str) -> Account:
         """Read the selected state of an account."""
-        found = await ledger.account(name, at=self.at, at_index=self.at_index, by=self.basis)
-        print_notice(found)
-        return found
-
-
-def print_notice(found: Account | Statement | TrialBalance) -> None:
-    """Print the node's notice that the booking dates give other figures, if there is one."""
-    if found.notice:
-        print_note(found.notice)
-
-
-async def compare_with_dates(
-    ledger: LedgerClient, name: str, since: str | None, until: str | None, zone: str = "UTC"
-) -> None:
-    """Print the notice for a period of recording time whose proof has been fetched."""
-    if any(text and ":" not in text for text in (since, until)):
-        pages = ledger.statement(
-            name, since=since, until=until, by="time", time_zone=zone, page_size=1
-        )
-        print_notice(await anext(pages))
-
-
-def basis_for(by: Literal["date", "time"] | None, *moments: str | None) -> Literal["date", "time"]:
-    """Return `--by`. By default, days are booking dates and times are recording times."""
-    return by or ("time" if any(":" in text for text in moments if text) else "date")
+        return await ledger.account(name, at=self.at, at_index=self.at_index, by=self.basis)
 
 
 def proof_basis(
     by: Literal["date", "time"] | None, *ends: str | None, short: bool | None
 ) -> Literal["date", "time"]:
     """Like `basis_for`. Without a period the balances agree, and `time` discloses no more."""
-    if short is not None and basis_for(by, *ends) == "time":
+    if short is not None and basis_for(by, *ends, default="date") == "time":
         detail = "--short and --whole-history select by booking date. Specify days without times"
         raise CommandError(f"{detail}, and omit --by time", ExitCode.USAGE)
-    return basis_for(by, *ends) if short is not None or any(ends) else by or "time"
+    return basis_for(by, *ends, default="time" if short is None else "date")
 
 
 @account_app.command("open", cls=NamesCommand)
@@ -375,10 +352,6 @@ def balance(
             return proved
 
         save_proof(fetch, proof, nodes, known)
-        if by == "time" and past.at_index is None:
-            nodes.call(
-                lambda ledger: compare_with_dates(ledger, account, None, past.at), trusted=known
-            )
         return
     found = nodes.call(lambda ledger: past.account(ledger, account))
     print_result(found, _balance_text(found), as_json=nodes.as_json)

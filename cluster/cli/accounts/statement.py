@@ -18,9 +18,6 @@ from bitnexus.cluster.cli.accounts.accounts import (
     ByOption,
     ProofOption,
     ShortOption,
-    basis_for,
-    compare_with_dates,
-    print_notice,
     proof_basis,
     read_trust,
     save_proof,
@@ -176,7 +173,7 @@ async def _prove(
     cluster_id, policy = trust
     by = proof_basis(wanted.by, wanted.first, wanted.last, short=short)
     since, until = wanted.period(needs_day=by == "date")
-    proved = await ledger.statement_proof(
+    return await ledger.statement_proof(
         account,
         since=since,
         until=until,
@@ -188,9 +185,6 @@ async def _prove(
         out=out,
         on_entry=on_entry,
     )
-    if by == "time" and wanted.at_index is None:
-        await compare_with_dates(ledger, account, wanted.first, wanted.last, wanted.time_zone)
-    return proved
 
 
 async def _means_account(ledger: LedgerClient, name: str) -> bool:
@@ -219,13 +213,12 @@ async def _write_entries(
         account,
         since=wanted.first,
         until=wanted.last,
-        by=basis_for(wanted.by, wanted.first, wanted.last),
+        by=wanted.by,
         time_zone=wanted.time_zone,
         at_index=wanted.at_index,
         page_size=MAX_PAGE,
     )
     head, count = await anext(pages), 0  # create the file only after the first response
-    print_notice(head)
     title = tables.title_of(head, wanted.first, wanted.last)
 
     async def entries() -> AsyncIterator[StatementRow]:

@@ -15,7 +15,7 @@ from bitnexus.cluster.bookkeeping.reports.groups import (
     sums_by_currency,
     totals_at,
 )
-from bitnexus.cluster.cli.accounts.accounts import MatchOption, PastOptions, print_notice
+from bitnexus.cluster.cli.accounts.accounts import MatchOption, PastOptions
 from bitnexus.cluster.cli.accounts.statement import (
     SUFFIXES,
     OutputOption,
@@ -100,11 +100,9 @@ def _print_balances(prefix: str, wanted: ReportOptions, nodes: ClientOptions) ->
             by=wanted.basis,
         )
     )
-    print_notice(found)
     accounts = [Group(one.account, one.currency, one.balance) for one in found.accounts]
     if nodes.as_json:
-        fields = msgspec.structs.asdict(found) | {"groups": groups_of(accounts, wanted.depth)}
-        write_json({name: one for name, one in fields.items() if one is not msgspec.UNSET})
+        write_json(msgspec.structs.asdict(found) | {"groups": groups_of(accounts, wanted.depth)})
         return
     _print_tree(accounts, ("balance",), wanted.depth)
     print_line(_summary(len(accounts), found.read_index, wanted, is_locked=found.locked))

@@ -15,12 +15,13 @@ from msgspec.structs import replace
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.node.api.access.authorization import reject_scoped
 from bitnexus.node.api.handlers.account_reads import (
+    BY,
+    is_by_date,
     match_cursor,
     no_account_error,
     own_account,
     own_readings,
 )
-from bitnexus.node.api.handlers.date_notice import date_notice
 from bitnexus.node.api.handlers.history_query import (
     FROM,
     TO,
@@ -72,11 +73,7 @@ DECISION_PARAMETERS: Final = (
 STATEMENT_PARAMETERS: Final = (
     FROM,
     TO,
-    ChoiceParam(
-        "by",
-        ("time", "date"),
-        "`time` selects by recording time. `date` selects by booking date and takes only days",
-    ),
+    BY,
     ChoiceParam(
         "short",
         ("true", "false"),
@@ -131,7 +128,7 @@ async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
     if after is not None and query.optional_integer("size") is None:
         detail = "is required with `after`. Pass the `size` of the first page"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.size", detail)
-    days = _days(query) if query.choice("by") == "date" else None
+    days = _days(query)
     is_short = days is not None and query.choice("short") == "true"
     await barrier(api.node, request)
     size = await read_size(api, request, "size", began_s=began_s)
@@ -147,15 +144,18 @@ async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
         page = await (_short_page if is_short else _consecutive_page)(api.node, request, wanted)
     if page is None:
         raise no_account_error(name, head.size - 1)
-    reply = await proof_reply(api, request, page, head)
-    period = read_moment(query, "from"), read_moment(query, "to")
-    if after is None and (notice := await date_notice(api, request, [name], period, head.size - 1)):
-        # A verifier rejects unknown fields, so the notice cannot be in the body.
-        return replace(reply, headers=(*reply.headers, (b"bitnexus-notice", notice.encode())))
-    return reply
+    return await proof_reply(api, request, page, head)
 
 
-def _days(query: Query) -> tuple[str | None, str | None]:
+def _days(query: Query) -> tuple[str | None, str | None] | None:
+    """Return the booking dates of a period, or None if it is selected by recording time."""
+    after = query.text("after")
+    if after and query.optional_choice("by") is None and query.choice("short") == "true":
+        by_date = _SHORT_CURSOR.fullmatch(after) is not None  # a cursor keeps its selection
+    else:
+        by_date = is_by_date(query, "from", "to")
+    if not by_date:
+        return None
     first, last = (read_moment(query, name, needs_day=True) for name in ("from", "to"))
     return first and first.day, last and last.day
 

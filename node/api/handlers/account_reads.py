@@ -11,7 +11,7 @@ import re
 import unicodedata
 from contextlib import nullcontext, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -20,7 +20,6 @@ from bitnexus.consensus.accounts.amounts import format_units
 from bitnexus.consensus.accounts.operations import MAX_REFERENCE_BYTES
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.consensus.transaction import MAX_USER_ID_BYTES
-from bitnexus.node.api.handlers.date_notice import ADVICE, UNCHECKED, date_notice
 from bitnexus.node.api.handlers.history_query import (
     FROM,
     TO,
@@ -68,7 +67,7 @@ from bitnexus.node.protocol.account_types import (
     encode_exact,
 )
 from bitnexus.node.protocol.input.account_patterns import AccountPattern
-from bitnexus.node.protocol.input.times import FORM, parse_zone
+from bitnexus.node.protocol.input.times import FORM, By, basis_for, parse_zone
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.storage.index.recent import Place
 
@@ -103,11 +102,12 @@ _CONTAINS: Final = TextParam(
     " `-`, `_`, `.` and `:`. A page can be empty"
     " although `next` is set",
 )
-_BY: Final = ChoiceParam(
+BY: Final = ChoiceParam(
     "by",
     ("time", "date"),
-    "`time` selects by recording time. `date` selects by booking date, takes only days, and may"
-    " scan all entries of the account",
+    "`time` selects by recording time. `date` selects by booking date, and takes only days. The"
+    " default is `date` for days, and `time` for RFC 3339 times",
+    has_default=False,
 )
 AT_INDEX: Final = IntParam(
     "at_index", 0, (1 << 40) - 1, None, "As of this block. The node waits until it has it"
@@ -115,7 +115,7 @@ AT_INDEX: Final = IntParam(
 ACCOUNT_PARAMETERS: Final = (
     TextParam("at", f"As of the end of {FORM}"),
     AT_INDEX,
-    _BY,
+    BY,
     *READ_PARAMETERS,
 )
 _NAMES: Final = TextParam(
@@ -137,16 +137,16 @@ TRIAL_BALANCE_PARAMETERS: Final = (_PREFIX, _MATCH, _CONTAINS, LIMIT, AFTER, *AC
 ENTRIES_PARAMETERS: Final = (
     FROM,
     TO,
-    _BY,
+    BY,
     ChoiceParam("order", ("desc", "asc"), "`desc` returns the newest first"),
     LIMIT,
     AFTER,
     *READ_PARAMETERS,
 )
 STATEMENT_PARAMETERS: Final = (
-    TextParam("from", "The first day of the period. With `by=time`, it may be an RFC 3339 time"),
-    TextParam("to", "The last day of the period. With `by=time`, it may be an RFC 3339 time"),
-    ChoiceParam("by", ("date", "time"), "Select and sort by booking date or by recording time"),
+    TextParam("from", "The first day of the period, or an RFC 3339 time"),
+    TextParam("to", "The last day of the period, or an RFC 3339 time"),
+    BY,
     TextParam("time_zone", "The IANA zone of `recorded`, and of days with `by=time`. Default: UTC"),
     ChoiceParam("order", ("asc", "desc"), "`asc` returns the oldest first"),
     AT_INDEX,
@@ -183,7 +183,7 @@ BALANCES_PARAMETERS: Final = (
     IntParam("limit", 1, MAX_PAGE_ROWS, 500, "The maximum number of balances"),
     *READ_PARAMETERS,
 )
-_NAME_CURSOR: Final = re.compile(r"([0-9]{1,12})\.([^\0]{1,256})")
+_NAME_CURSOR: Final = re.compile(r"(d?)([0-9]{1,12})\.([^\0]{1,256})")
 _DATE_CURSOR: Final = re.compile(r"([0-9]{1,12})\.([0-9]{4}-[0-9]{2}-[0-9]{2})\.(.*)")
 _SEARCH_CURSOR: Final = re.compile(r"([^.]*)(?:\.([1-3])((?:\.[^.]+){0,2}))?")
 _WINDOW_CURSOR: Final = re.compile(r"([0-9]{1,12})\.([0-9]{1,8})\.(.+)")
@@ -193,18 +193,12 @@ _TIME_CURSOR: Final = re.compile(r"([0-9]{1,12})\.()\.(.*)")
 async def read_account(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with an account: now, at a time or at a block."""
     name = own_account(request)
-    (index, day), books = await _pin(api, request), api.node.books
+    index, day = await _pin(api, request, by_date=is_by_date(request.query, "at"))
     if day is not None:
         async with _slot(api, request, by_date=True):
             return await account_reply(api.node, name, index, day)
-    at, newest = read_moment(request.query, "at"), _newest_index(api, request)
     async with api.lookups.take(request.source):
-        account = await books.account(name, index=index)
-        if account is None:
-            is_later = at is not None and await books.decisions.state(name, newest) is not None
-            raise no_account_error(name, index, f". It was opened later. {ADVICE}" * is_later)
-    notice = await date_notice(api, request, [name], (None, at), newest)
-    return Reply(_OK, encode_exact(replace(account, notice=notice)))
+        return await account_reply(api.node, name, index)
 
 
 def wants_newest(query: Query) -> bool:
@@ -296,21 +290,25 @@ def _listed_names(request: ApiRequest) -> list[str] | None:
 async def read_trial_balance(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a page of balances and their sums, at the block of the first page."""
     cursor = match_cursor(request, _NAME_CURSOR)
-    index, day = await _pin(api, request, None if cursor is None else int(cursor[1]))
+    is_implied = request.query.optional_choice("by") is None
+    # The cursor marks an implied selection by date, because a day was a recording time in 0.12.0.
+    by_date = bool(cursor[1]) if cursor and is_implied else is_by_date(request.query, "at")
+    index, day = await _pin(api, request, int(cursor[2]) if cursor else None, by_date=by_date)
     afters = [text.partition(".")[2] for text in request.query.readings("after")]
     accounts, last = await _page_of_accounts(api, request, afters, index, day)
-    following = None if last is None else f"{index}.{last}"
+    mark = "d" if by_date and is_implied else ""
+    following = None if last is None else f"{mark}{index}.{last}"
     page = await api.node.books.trial_balance(accounts, index, day)
-    if cursor is None and day is None and (at := read_moment(request.query, "at")) and at.day:
-        names, _ = await _matching_names(api, request, afters, request.query.integer("limit"))
-        notice = await date_notice(api, request, names, (None, at), _newest_index(api, request))
-        page = replace(page, notice=UNCHECKED if last is not None and not notice else notice)
     return Reply(_OK, encode_exact(replace(page, next=following)))
 
 
 async def read_entries(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a page of an account's entries."""
-    by_date = request.query.choice("by") == "date"
+    query = request.query
+    if query.optional_choice("by") is None and (after := query.text("after")) is not None:
+        by_date = _DATE_CURSOR.fullmatch(after) is not None  # a cursor keeps its selection
+    else:
+        by_date = is_by_date(query, "from", "to")
     wanted = await _entry_query(api, request, _DATE_CURSOR if by_date else None)
     name, index = wanted.account, wanted.index
     async with _slot(api, request, by_date=by_date):
@@ -318,8 +316,7 @@ async def read_entries(api: ApiContext, request: ApiRequest) -> Reply:
     if not entries and await api.node.books.decisions.state(name, index) is None:
         raise no_account_error(name, index)
     following = key and (_pinned_cursor(wanted, key) if by_date else encode_cursor(key.place, name))
-    notice = await _period_notice(api, request, wanted)
-    page = EntryPage(entries=entries, next=following, read_index=index, notice=notice)
+    page = EntryPage(entries=entries, next=following, read_index=index)
     return Reply(_OK, encode_exact(page))
 
 
@@ -335,24 +332,14 @@ async def read_statement(api: ApiContext, request: ApiRequest) -> Reply:
         zone = parse_zone("UTC" if (name := query.literal("time_zone")) is None else name)
     except ValueError as error:
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.time_zone", str(error)) from None
-    form = _DATE_CURSOR if query.choice("by") == "date" else _TIME_CURSOR
+    form = _DATE_CURSOR if is_by_date(query, "from", "to", default="date") else _TIME_CURSOR
     wanted = await _entry_query(api, request, form, zone, query.optional_integer("at_index"))
     async with _slot(api, request, by_date=wanted.by_date):
         found = await statement_page(api.node.books, wanted, zone)
     if found is None:
         raise no_account_error(wanted.account, wanted.index)
     page, key = found
-    page = replace(page, notice=await _period_notice(api, request, wanted))
     return Reply(_OK, encode_exact(replace(page, next=key and _pinned_cursor(wanted, key))))
-
-
-async def _period_notice(
-    api: ApiContext, request: ApiRequest, wanted: EntryQuery
-) -> str | msgspec.UnsetType:
-    if wanted.after is not None:
-        return msgspec.UNSET
-    period = wanted.first, wanted.last
-    return await date_notice(api, request, [wanted.account], period, wanted.index)
 
 
 async def _entry_query(
@@ -364,7 +351,7 @@ async def _entry_query(
 ) -> EntryQuery:
     """Parse a query and pass its read barrier. `form` matches a cursor that pins a block."""
     name, query = own_account(request), request.query
-    by_date = query.choice("by") == "date"
+    by_date = form is _DATE_CURSOR
     parse_time_range(query, zone)  # rejects a range that ends before it starts
     first, last = (read_moment(query, one, needs_day=by_date, zone=zone) for one in ("from", "to"))
     cursor = form and match_cursor(request, form)
@@ -641,23 +628,22 @@ def _folded(text: str) -> str:
     return unicodedata.normalize("NFC", _ACCENTS.sub("", decomposed))
 
 
+def is_by_date(query: Query, *ends: str, default: By = "time") -> bool:
+    """Return True if `by`, or else the parameters `ends`, select by booking date."""
+    by = cast("By | None", query.optional_choice("by"))
+    return basis_for(by, *map(query.text, ends), default=default) == "date"
+
+
 async def _pin(
-    api: ApiContext, request: ApiRequest, pinned: int | None = None
+    api: ApiContext, request: ApiRequest, pinned: int | None = None, *, by_date: bool
 ) -> tuple[int, str | None]:
     """Return the block and the booking date that `at`, `at_index` and `by` select."""
     query = request.query
-    by_date = query.choice("by") == "date"
     at = read_moment(query, "at", needs_day=by_date)
     index = await pass_barrier(
         api, request, query.optional_integer("at_index") if pinned is None else pinned
     )
     return await api.node.books.pin(index, at, by_date=by_date)
-
-
-def _newest_index(api: ApiContext, request: ApiRequest) -> int:
-    """Return the last block that a request with `at` may see. Call it after `_pin`."""
-    pinned = request.query.optional_integer("at_index")
-    return api.node.applied_index if pinned is None else pinned
 
 
 async def pass_barrier(api: ApiContext, request: ApiRequest, pinned: int | None = None) -> int:
@@ -715,8 +701,8 @@ def _not_found(noun: str, identifier: bytes) -> ProblemError:
     return ProblemError(make_problem(ProblemKind.NOT_FOUND, detail, transaction_id=text))
 
 
-def no_account_error(name: str, index: int, advice: str = "") -> ProblemError:
+def no_account_error(name: str, index: int) -> ProblemError:
     """Build the error for an account that does not exist at a block."""
-    advice = advice or ". Check the name against the list of accounts"
+    advice = ". Check the name against the list of accounts"
     detail = f"account {name!r:.300} does not exist as of block {index}{advice}"
     return ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))

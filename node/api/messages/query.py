@@ -46,6 +46,8 @@ class ChoiceParam:
     name: str
     options: tuple[str, ...]
     description: str
+    has_default: bool = True
+    """False if the handler derives the default from other parameters."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +100,10 @@ class Query:
         value = self._values[name]
         assert isinstance(value, str)
         return value
+
+    def optional_choice(self, name: str) -> str | None:
+        """Return the value of a `ChoiceParam` without a default, or None if it was omitted."""
+        return None if self._values[name] is None else self.choice(name)
 
     def text(self, name: str) -> str | None:
         """Return the value of a `TextParam`, or None if it was omitted."""
@@ -178,7 +184,7 @@ def _read(parameter: Parameter, given: dict[str, tuple[str, ...]]) -> _Value:
             return parameter.default if value is None else _read_integer(parameter, value)
         case ChoiceParam():
             if value is None:
-                return parameter.options[0]
+                return parameter.options[0] if parameter.has_default else None
             if value not in parameter.options:
                 raise _fault(parameter.name, f"must be {' or '.join(parameter.options)}")
             return value

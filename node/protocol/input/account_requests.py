@@ -60,8 +60,6 @@ else:  # JSON has only text, and msgspec cannot decode a union of UUID and str
     _Amount, _Day = str, Day
     _Postings, _Bounds = list["NewPosting"], dict[str, "AvailableBounds"]
 
-By = Literal["time", "date"]
-"""Whether a query selects by recording time or by booking date."""
 AmountText = Annotated[
     _Amount, Meta(description='A decimal string, such as "19.99". Never a number')
 ]

@@ -5,13 +5,15 @@ from __future__ import annotations
 import datetime as dt
 import re
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
 from bitnexus.node.protocol.input.texts import plain_text
 
 TimeLike = str | dt.date | dt.datetime
 """A day, or a time with a time zone."""
+By = Literal["time", "date"]
+"""Whether a query selects by recording time or by booking date."""
 
 FORM: Final = "a day such as 2026-12-20 (UTC), or an RFC 3339 time such as 2026-12-20T14:30:00Z"
 _DAY: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
@@ -31,6 +33,19 @@ class Moment(NamedTuple):
     end_us: int
     day: str | None
     """The day as YYYY-MM-DD, or None for a time."""
+
+
+def basis_for(by: By | None, *ends: TimeLike | None, default: By = "time") -> By:
+    """Return `by`. Without it, days are booking dates, and times are recording times.
+
+    `default` applies to a query without `ends`.
+    """
+    if by is not None:
+        return by
+    given = [end for end in ends if end is not None]
+    if not given:
+        return default
+    return "time" if any(":" in str(end) for end in given) else "date"
 
 
 def parse_zone(name: str) -> dt.tzinfo:

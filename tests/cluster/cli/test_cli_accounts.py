@@ -3,7 +3,6 @@
 import pytest
 
 from bitnexus.cluster.errors import ExitCode
-from bitnexus.node.api.handlers import date_notice
 from tests.cluster.cli.tables import cells
 from tests.support.own_cluster import trusting
 
@@ -229,23 +228,3 @@ def test_proof_as_of_a_block_ignores_a_later_transfer_of_everything(served, comm
             f"proof verify {tmp_path}/{number} {trusting(tmp_path / str(number))} --json"
         ).document
         assert ("7.00", index + 1) == (proved["closing_balance"], proved["size"])
-
-
-def test_recording_time_gets_a_notice_if_the_booking_dates_differ(
-    served, command, tmp_path, monkeypatch
-):
-    monkeypatch.setattr(date_notice, "LIMIT_S", 10)
-    bank, _, shop = served.open()
-    command(f"transfer {bank} {shop} 700 EUR --date 2020-03-15")
-    for line in (
-        f"balance {shop} --at 2020-03-31 --proof {tmp_path}/balance",
-        f"statement {shop} --to 2020-03-31 --proof {tmp_path}/statement",
-        f"statement {shop} --from 2020-04-01",
-        f"trial-balance {shop} --at 2020-03-31 --json",
-    ):
-        assert "at the end of 2020-03-31 is 700.00 EUR" in command(f"{line} --by time").stderr
-    assert "" == command(f"trial-balance {shop} --at 2020-03-14 --by time --json").stderr
-    assert (
-        "--by date"
-        in command(f"balance {shop} --at 2020-03-31 --by time", ExitCode.NOT_FOUND).error
-    )

@@ -52,7 +52,11 @@ def read_cases(of):
     """Return the cases of each GET route by its operation id."""
     period, dated = {"from": of.day, "to": of.day}, {"by": "date", "at": of.day}
     past = {"at_index": of.blocks[-1]}
-    ranges = [{"order": "asc"}, {"order": "desc"}, period, period | {"by": "date"}]
+    ranges = [
+        {"order": "asc"},
+        {"order": "desc"},
+        *(period | {"by": by} for by in ("time", "date")),
+    ]
     filters = [{}, {"prefix": of.payer[:1], "match": "*:**", "contains": "absent"}]
     states = [{"metadata.": "absent"}, {"min_balance": "9" * 38}, {"max_balance": "9" * 38}]
     records = [{}, {"kind": of.kind, "from": "2000-01-01", "to": "2999-01-01"}]
@@ -67,7 +71,7 @@ def read_cases(of):
     return {
         "listAccounts": cases(None, *filters, *states)
         + [Case(None, q, None, (200, 413)) for q in names],
-        "readAccount": cases(of.payer, {}, past, dated, {"at": "2999-01-01"}),
+        "readAccount": cases(of.payer, {}, past, dated, {"at": "2999-01-01", "by": "time"}),
         "listEntries": cases(of.payer, *ranges),
         "getStatement": cases(of.payer, *ranges[1:], past | {"by": "time", "time_zone": "UTC"}),
         "proveStatement": cases(of.payer, {}, period | {"by": "date"}, {"balance_only": "true"})

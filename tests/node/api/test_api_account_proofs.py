@@ -9,7 +9,6 @@ from uuid import uuid4
 import pytest
 
 from bitnexus import NotFoundError, NotProvedError, OutcomeError, PaymentError, ProofError
-from bitnexus.node.api.handlers import date_notice
 from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.node.protocol.input.times import time_text
 from tests.node.api_fixture import problem_of
@@ -205,35 +204,3 @@ async def test_condition_on_another_account_stays_private(books):
     response = await books.get(f"accounts/{shop}/proof", token="shop", by="date", short="false")
     assert "by recording time" in problem_of(response, 403, "forbidden")["detail"]
     await books.read(f"accounts/{ada}/proof", token="ada", by="date", short="false")
-
-
-async def test_days_by_recording_time_get_a_notice_if_the_dates_differ(books, monkeypatch):
-    monkeypatch.setattr(date_notice, "LIMIT_S", 10)
-    _, ada, shop = await books.open()
-    await books.node.transfer(ada, shop, "30", "EUR", date="2999-01-02")
-
-    async def notices(day, **query):
-        query |= {"token": "ada", "timeout_ms": 60_000}
-        found = [
-            await books.read(f"accounts/{ada}", at=day, **query),
-            await books.read("trial-balance", prefix=ada, at=day, **query),
-            await books.read(f"accounts/{ada}/entries", to=day, **query),
-            await books.read(f"accounts/{ada}/statement", to=day, **query),
-        ]
-        proof = await books.get(f"accounts/{ada}/proof", to=day, **query)
-        return {proof.headers.get("bitnexus-notice"), *(one.get("notice") for one in found)}
-
-    difference = "By booking date, the balance at the end of 2999-01-01 is 100.00 EUR"
-    assert {f"{difference}. {date_notice.ADVICE}"} == await notices("2999-01-01", by="time")
-    assert {None} == await notices("2999-01-02", by="time") | await notices("2999-01-01", by="date")
-    paged = await books.read("trial-balance", at="3000-01-01", limit=1)
-    assert date_notice.UNCHECKED == paged["notice"]
-    monkeypatch.setattr(date_notice, "LIMIT_S", 0)
-    assert {date_notice.UNCHECKED} == await notices("2999-01-02", by="time")
-
-
-async def test_missing_account_on_a_past_day_points_to_booking_dates(books):
-    _, ada, _ = await books.open()
-    for name, has_advice in [(ada, True), ("unknown", False)]:
-        problem = problem_of(await books.get(f"accounts/{name}", at="2020-03-31"), 404, "not-found")
-        assert has_advice == ("by=date" in problem["detail"])

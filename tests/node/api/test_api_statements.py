@@ -127,7 +127,7 @@ async def test_invalid_and_forbidden_requests(books):
     problem_of(await books.get(path, token="shop"), 403, "forbidden")
     problem_of(await books.get("accounts/missing/statement"), 404, "not-found")
     zones = [{"time_zone": name} for name in ("", "Mars", "Europe", "../x", "a\0", "x" * 999)]
-    for query in (*zones, {"after": "x"}, {"from": "2020-01-01T00:00:00Z"}):
+    for query in (*zones, {"after": "x"}, {"from": "2020-01-01T00:00:00Z", "by": "date"}):
         problem_of(await books.get(path, **query), 400, "invalid-request")
 
 

@@ -116,7 +116,7 @@ async def measure(path, payments, counts):
         node, _, http = await serve(stack, config, token)
         cases = read_cases(of := await add_subjects(http, ledger))
         past = {"by": "date", "at_index": ledger.last_index * 3 // 4}
-        cases["readAccount"].append(Case(of.payee, past | {"at": of.day}))
+        cases["readAccount"].append(Case(of.payee, past | {"at": of.day, "by": "time"}))
         cases["listActivity"].append(Case(None, {"outcome": "declined", "account": PAYER}))
         cases["listActivity"].append(Case(None, {"under": "merchants:rare"}))
         cases["getStatement"].append(Case(of.payee, past | {"from": of.day, "to": of.day}))

@@ -94,7 +94,7 @@ def test_payment_that_is_dated_after_its_block_causes_a_warning():
 def test_recorded_closing_balance_equals_the_balance_by_recording_time(memory_ledger):
     found = set()
     for day in misdated_days(memory_ledger):
-        actual = memory_ledger.balance_proof("ada", at=day)
+        actual = memory_ledger.balance_proof("ada", at=day, by="time")
         expected = None if actual.to_us is None else actual.closing_balance
         balance = memory_ledger.balance_proof("ada", at=day, by="date", short=False)
         statement = memory_ledger.statement_proof(

@@ -36,7 +36,7 @@ QUERIES = {
 }
 """Each query gives the view's columns the names of the fields."""
 OMITTED = {
-    "accounts": {"read_index", "notice", "author"},
+    "accounts": {"read_index", "author"},
     "transfers": {
         *("block_hash", "timestamp", "author"),
         *("account", "available", "released", "original_after"),

@@ -28,8 +28,6 @@ export interface Account {
   frozen?: "debits" | "all" | null;
   /** A JSON object, or null */
   metadata?: unknown;
-  /** Set if days were selected by recording time, and `by=date` may differ */
-  notice?: string;
   /** The name of the token that sent the request. Only chain format 4 records it, and scoped tokens never receive it */
   author?: string;
 }
@@ -47,7 +45,7 @@ export interface AccountQuery {
   at?: string;
   /** As of this block. The node waits until it has it */
   at_index?: number;
-  /** `time` selects by recording time. `date` selects by booking date, takes only days, and may scan all entries of the account */
+  /** `time` selects by recording time. `date` selects by booking date, and takes only days. The default is `date` for days, and `time` for RFC 3339 times */
   by?: "time" | "date";
   /** `linearizable` includes every write acknowledged before the request. `local` reads this node's applied state, which may be stale */
   consistency?: "linearizable" | "local";
@@ -153,8 +151,6 @@ export interface ChangedAccount {
   frozen?: "debits" | "all" | null;
   /** A JSON object, or null */
   metadata?: unknown;
-  /** Set if days were selected by recording time, and `by=date` may differ */
-  notice?: string;
   /** The name of the token that sent the request. Only chain format 4 records it, and scoped tokens never receive it */
   author?: string;
   id: string;
@@ -175,7 +171,7 @@ export interface EntriesQuery {
   from?: string;
   /** The end of the time range, inclusive (a day counts in full): a day such as 2026-12-20 (UTC), or an RFC 3339 time such as 2026-12-20T14:30:00Z */
   to?: string;
-  /** `time` selects by recording time. `date` selects by booking date, takes only days, and may scan all entries of the account */
+  /** `time` selects by recording time. `date` selects by booking date, and takes only days. The default is `date` for days, and `time` for RFC 3339 times */
   by?: "time" | "date";
   /** `desc` returns the newest first */
   order?: "desc" | "asc";
@@ -229,8 +225,6 @@ export interface EntryPage {
   next: string | null;
   /** The index of a block. The genesis block is 0 */
   read_index: number;
-  /** Set if days were selected by recording time, and `by=date` may differ */
-  notice?: string;
 }
 
 export interface EventsQuery {
@@ -669,17 +663,15 @@ export interface Statement {
   locked?: boolean;
   /** The last locked booking date at `read_index` */
   locked_through?: string | null;
-  /** Set if days were selected by recording time, and `by=date` may differ */
-  notice?: string;
 }
 
 export interface StatementQuery {
-  /** The first day of the period. With `by=time`, it may be an RFC 3339 time */
+  /** The first day of the period, or an RFC 3339 time */
   from?: string;
-  /** The last day of the period. With `by=time`, it may be an RFC 3339 time */
+  /** The last day of the period, or an RFC 3339 time */
   to?: string;
-  /** Select and sort by booking date or by recording time */
-  by?: "date" | "time";
+  /** `time` selects by recording time. `date` selects by booking date, and takes only days. The default is `date` for days, and `time` for RFC 3339 times */
+  by?: "time" | "date";
   /** The IANA zone of `recorded`, and of days with `by=time`. Default: UTC */
   time_zone?: string;
   /** `asc` returns the oldest first */
@@ -877,8 +869,6 @@ export interface TrialBalance {
   locked?: boolean;
   /** The last locked booking date at `read_index` */
   locked_through?: string | null;
-  /** Set if days were selected by recording time, and `by=date` may differ */
-  notice?: string;
 }
 
 export interface TrialBalanceQuery {
@@ -896,7 +886,7 @@ export interface TrialBalanceQuery {
   at?: string;
   /** As of this block. The node waits until it has it */
   at_index?: number;
-  /** `time` selects by recording time. `date` selects by booking date, takes only days, and may scan all entries of the account */
+  /** `time` selects by recording time. `date` selects by booking date, and takes only days. The default is `date` for days, and `time` for RFC 3339 times */
   by?: "time" | "date";
   /** `linearizable` includes every write acknowledged before the request. `local` reads this node's applied state, which may be stale */
   consistency?: "linearizable" | "local";

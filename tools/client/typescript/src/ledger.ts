@@ -5,7 +5,6 @@ import { followEvents, type LedgerEvent } from "./events.js";
 import type * as api from "./generated.js";
 import { idToUuid, memberUuid, newId } from "./ids.js";
 import { type Call, type CallOptions, type LedgerOptions, Nodes, type Request } from "./nodes.js";
-import { warnOfNotice } from "./notices.js";
 import { errorOf, expectMatch, Failure, kindOf } from "./problems.js";
 import { proveAccount, proveDecision } from "./proof_calls.js";
 import type * as proofs from "./proof_types.js";
@@ -126,7 +125,7 @@ export class Ledger {
     return outcomes as Result[];
   }
 
-  /** Returns an account with its balance, now or at an earlier time. For a day, pass `by: "date"`. Throws NotFoundError. */
+  /** Returns an account with its balance, now or at an earlier time. A day is a booking date. Throws NotFoundError. */
   async account(name: string, query: api.AccountQuery = {}, options?: CallOptions): Promise<api.Account> {
     return this.#get(`accounts/${pathSegment(name)}`, "AccountQuery", query, options, (result: api.Account) => isAccount(result, name));
   }
@@ -304,9 +303,7 @@ export class Ledger {
   }
 
   async #get<T>(path: string, shape: string, query: object, options: CallOptions | undefined, isMatch: (result: T) => unknown): Promise<T> {
-    const result = await this.#nodes.send({ path: BASE + path, query: checked(query, shape, "query"), read: matching(isMatch) }, this.#begin(options));
-    warnOfNotice(this.#nodes, (result as { notice?: string }).notice);
-    return result;
+    return this.#nodes.send({ path: BASE + path, query: checked(query, shape, "query"), read: matching(isMatch) }, this.#begin(options));
   }
 }
 

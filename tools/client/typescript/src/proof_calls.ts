@@ -3,7 +3,6 @@ import { pathSegment } from "./arguments.js";
 import { InvalidContentError, UsageError } from "./errors.js";
 import { idToUuid } from "./ids.js";
 import type { Call, Nodes } from "./nodes.js";
-import { warnOfNotice } from "./notices.js";
 import { expectMatch } from "./problems.js";
 import { NotProvedError, OutcomeError, PaymentError, PolicyError, ProofError } from "./proof_errors.js";
 import type { DecisionProofRequest, Policy, ProvedDecision, ProvedStatement, StatementProofRequest, Trust } from "./proof_types.js";
@@ -38,19 +37,21 @@ export async function proveAccount(
   nodes: Nodes, call: Call, account: string, request: StatementProofRequest & { balance_only: boolean },
 ): Promise<ProvedStatement> {
   const { policy, at_index, ...period } = request;
-  const { from, to, by = "time", short = by === "date" } = period;
-  if (short && by !== "date") throw new InvalidContentError("request.short", 'a short proof selects by booking date. Pass by: "date"');
+  const { from, to } = period;
+  const ends = [from, to].filter((end) => end !== undefined);
+  const isDated = ends.length > 0 ? !ends.some((end) => end.includes(":")) : period.short;
+  const { by = isDated ? "date" : "time", short = by === "date" } = period;
+  if (short && by !== "date") throw new InvalidContentError("request.short", 'a short proof selects by booking date. Pass days, without by: "time"');
   const [path, size] = [`${BASE}accounts/${pathSegment(account)}/proof`, at_index === undefined ? undefined : at_index + 1];
   const { quorum, ...witnesses } = await policyQuery(nodes, policy); // only the first page needs cosignatures
   let document = "";
-  const read = (page: Page, text: string, headers: Record<string, unknown>) => {
+  const read = (page: Page, text: string) => {
     expectMatch(page.account === account && page.balance_only === period.balance_only);
-    warnOfNotice(nodes, headers["bitnexus-notice"]);
     document += `${text.replaceAll("\n", "")}\n`;
     return page;
   };
-  let page = await nodes.send({ path, query: { ...period, short, size, quorum, ...witnesses }, read }, call);
-  while (page.next) page = await nodes.send({ path, query: { ...period, short, size: page.size, quorum, after: page.next, consistency: "local" }, read }, call);
+  let page = await nodes.send({ path, query: { ...period, by, short, size, quorum, ...witnesses }, read }, call);
+  while (page.next) page = await nodes.send({ path, query: { ...period, by, short, size: page.size, quorum, after: page.next, consistency: "local" }, read }, call);
 
   const proved = await verifyStatement(document, trustOf(nodes, policy)).catch((error) => blameNode(error, call));
   const isSamePeriod = by === "date"

@@ -241,30 +241,3 @@ test("getAccounts returns the readable accounts in the given order", async () =>
   const scoped = new client.Ledger({ urls, token: setup.tokens.ada });
   assert.deepEqual([...(await scoped.getAccounts(["17", "ada-many"])).keys()], ["ada-many"]);
 });
-
-test("a day that is selected by recording time causes one warning per client, without figures", async (t) => {
-  const [ada, shop] = await open("notice");
-  await ledger.transfer({ ...pay(ada, shop, "7.00"), date: "2999-12-31" });
-  const warn = t.mock.method(process, "emitWarning", () => {}).mock;
-  const reads: ((ledger: client.Ledger, at: string, by: "date" | "time") => Promise<unknown>)[] = [
-    (ledger, at, by) => ledger.account(ada, { at, by }),
-    (ledger, at, by) => ledger.trialBalance({ match: ada, at, by }),
-    (ledger, to, by) => all(ledger.entries(ada, { to, by, limit: 1 })),
-    (ledger, to, by) => all(ledger.statement(ada, { to, by, limit: 1 })),
-    (ledger, at, by) => ledger.balanceProof(ada, { at, by }),
-    (ledger, to, by) => ledger.statementProof(ada, { to, by }),
-  ];
-  for (const read of reads) {
-    warn.resetCalls();
-    const own = new client.Ledger({ urls, token: setup.tokens.admin });
-    await Promise.all([read(own, "2999-01-01", "date"), read(own, "2999-12-31", "time"), read(own, "2999-01-01T00:00:00Z", "time")]);
-    assert.equal(warn.callCount(), 0, `${read}`);
-    await read(own, "2999-01-01", "time");
-    assert.equal(warn.callCount(), 1, `${read}`);
-    await Promise.all(reads.map((other) => other(own, "2999-01-01", "time")));
-    assert.equal(warn.callCount(), 1, `${read}`);
-    assert.match(`${warn.calls[0].arguments[0]}`, /^\D*selected by recording time\D*by: "date"\D*$/);
-    assert.ok(!`${warn.calls[0].arguments[0]}`.includes(ada));
-    assert.match(`${(await own.account(ada, { at: "2999-01-01" })).notice}`, /is 100.00 EUR/);
-  }
-});

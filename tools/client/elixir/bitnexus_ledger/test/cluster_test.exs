@@ -1,7 +1,6 @@
 defmodule BitNexusLedger.ClusterTest do
   @moduledoc "The client against three real nodes with TLS and tokens."
   use ExUnit.Case
-  import ExUnit.CaptureLog
   @moduletag :cluster
 
   defmodule Item, do: defstruct([:name])
@@ -193,31 +192,6 @@ defmodule BitNexusLedger.ClusterTest do
              BitNexusLedger.write(["transaction-batches"],
                transactions: [first.(3), Map.delete(first.(4), :key)]
              )
-  end
-
-  test "a read that omits backdated money logs a warning", %{user: user, deposit: deposit} do
-    {:ok, _} = BitNexusLedger.transfer([date: Date.add(Date.utc_today(), 2)] ++ deposit)
-    day = Date.add(Date.utc_today(), 1)
-
-    for {path, query} <- [
-          {["accounts", user], at: day},
-          {["accounts", user, "entries"], to: day},
-          {["accounts", user, "statement"], to: day},
-          {["accounts", user, "proof"], to: day},
-          {["trial-balance"], at: day}
-        ] do
-      log = &capture_log(fn -> assert {:ok, _} = BitNexusLedger.read(path, &1) end)
-      BitNexusLedger.Notice.reset()
-      assert log.([by: :date] ++ query) == ""
-      assert log.([by: :time] ++ query) =~ "by: :date"
-      assert log.([by: :time] ++ query) == ""
-    end
-
-    BitNexusLedger.Notice.reset()
-
-    assert capture_log(fn ->
-             assert {:ok, %{"notice" => _}} = BitNexusLedger.transactions(user)
-           end) == ""
   end
 
   test "events continue once and in order although their node is killed", %{user: user} do

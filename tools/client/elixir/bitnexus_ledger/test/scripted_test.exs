@@ -1,7 +1,6 @@
 defmodule BitNexusLedger.ScriptedTest do
   @moduledoc "Invalid input, and responses that real nodes rarely send."
   use ExUnit.Case
-  import ExUnit.CaptureLog
   import ScriptedServer
 
   defmodule User do
@@ -226,24 +225,6 @@ defmodule BitNexusLedger.ScriptedTest do
       assert {:error, %{type: :rejected} = error} = result
       refute inspect(error, limit: :infinity) =~ "secret"
     end
-  end
-
-  test "the warning about recording time has no account or figures, and is logged once" do
-    NeverStarted.reset()
-    account = response(200, ~s({"account": "ada", "balance": "1", "notice": "It is 12.34 EUR"}))
-    proof = response(200, ~s({"next": null}), "bitnexus-notice: It is 12.34 EUR\r\n")
-    reads = List.duplicate({~w(accounts ada), account}, 9) ++ [{~w(accounts ada proof), proof}]
-    read = fn {path, response} -> BitNexusLedger.read(path, [], urls: [serve([response])]) end
-
-    log =
-      capture_log(fn ->
-        results = Task.async_stream(reads, read, max_concurrency: 10, timeout: :infinity)
-        for result <- results, do: assert({:ok, {:ok, _}} = result)
-      end)
-
-    assert [_before, _after] = String.split(log, "by: :date")
-    refute log =~ "12.34"
-    refute log =~ "ada"
   end
 
   test "a receipt is declined only by the decline of its own id" do

@@ -22,8 +22,6 @@ defmodule BitNexusLedger.Application do
 
   @impl true
   def start(_type, _arguments) do
-    BitNexusLedger.Notice.reset()
-
     children = [
       {Registry, keys: :unique, name: BitNexusLedger.Registry},
       {DynamicSupervisor, name: BitNexusLedger.Pools}

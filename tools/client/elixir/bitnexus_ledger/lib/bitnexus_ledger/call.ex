@@ -8,7 +8,7 @@ defmodule BitNexusLedger.Call do
   # A call that had to wait in a queue is not sent in the last tenth of its time, because a write
   # would probably end as `:unknown`. A write that may already be recorded has nothing to lose.
 
-  alias BitNexusLedger.{Config, Error, HTTP, Notice, Request}
+  alias BitNexusLedger.{Config, Error, HTTP, Request}
 
   defstruct [
     :request,
@@ -82,7 +82,6 @@ defmodule BitNexusLedger.Call do
         {:ok, {url, response}}
 
       {:ok, response} ->
-        Notice.log_once(call.request, response)
         {:ok, response.body}
 
       {:error, error} ->
