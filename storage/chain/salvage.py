@@ -338,14 +338,14 @@ class Salvage:
         """Index all candidate header and body rows, and return the last write's marker."""
         markers: list[WriteMarker] = []
         marker_keys = {key for _, key in WRITE_MARKER_ROWS}
-        roots = {meta.root for meta in self._pages.metas()}
+        tops = {0, 1, *(meta.root for meta in self._pages.metas())}
         strays: set[int | None] = set()
         for page in range(self._pages.count):
             own, kind = self._pages.header(page)
             if kind == META_PAGE:
                 strays.add(self._pages.stray_transaction(page))
-            # One misdirected write can displace both copies of the marker, and one is in a root.
-            if kind != LEAF or (own != page and roots.isdisjoint((own, page))):
+            # A write that is misdirected to or from a root or a meta page can have the only marker.
+            if kind != LEAF or (own != page and tops.isdisjoint((own, page))):
                 continue
             for position, item in enumerate(self._pages.items(page)):
                 if item.key in marker_keys:

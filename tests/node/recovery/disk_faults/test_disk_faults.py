@@ -78,6 +78,17 @@ def test_a_misdirected_page_of_the_last_write_loses_no_write(base, seed):
     assert search(ChainTrial(saved, is_large=True), faults).violations == []
 
 
+@pytest.mark.parametrize("seed", [0, 3, 7])
+def test_a_page_that_lands_on_a_meta_page_loses_no_write(base, seed):
+    """That page can have the only marker of a write by 0.12.0."""
+    saved = SavedChain(base, seed)
+    leaves = [page for page, place in saved.file.places.items() if place == "leaf"]
+    faults = [saved.file.misdirect(page, newer_meta_page(saved)) for page in leaves]
+    findings = search(ChainTrial(saved, is_large=True), faults)
+    assert findings.violations == []
+    assert "refused" not in outcomes_of(findings)
+
+
 @pytest.mark.parametrize("text", [b"changes", b"marker", b"format", b"cluster", b"hard-state"])
 def test_a_flip_in_a_key_of_the_state_is_repaired(base, text):
     saved = SavedChain(base, 0)
