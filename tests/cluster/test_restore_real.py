@@ -113,7 +113,8 @@ async def test_a_cluster_that_lost_every_chain_recovers_from_postgresql_and_one_
         await bitnexus("checkpoint", "restore", "--postgres", database, *arguments)
         assert chain == chain_of(restored)[: height + 1]
         await check_standalone_reads(restored, load)
-        assert 0 == run("backup", "--data-dir", restored, "--output", tmp_path / "b").code
+        # The copy is written, although a node has run there and is now stopped.
+        assert 15 == run("backup", "--data-dir", restored, "--output", tmp_path / "b").code
         text = f'name = "node1"\nhttp_port = {free_ports(1)[0]}\n'
         (config.data_dir / "node.toml").write_text(text)
         source = ("--data-dir", config.data_dir, "--from-backup", tmp_path / "b")
