@@ -129,13 +129,14 @@ async def test_an_append_only_role_maintains_the_state_but_cannot_change_it(data
             await assert_current(store)
             for statement in (
                 "UPDATE bitnexus.account_states SET balance = 0",
-                "UPDATE bitnexus.balances SET balance = 0",
                 "DELETE FROM bitnexus.hold_states",
                 "SELECT bitnexus.rebuild_states()",
                 "SELECT bitnexus.track_accounts()",
             ):
                 with pytest.raises(psycopg.errors.InsufficientPrivilege):
                     await store.connection.execute(statement)
+            with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match="cannot update"):
+                await store.connection.execute("UPDATE bitnexus.balances SET balance = 0")
 
 
 async def test_a_superuser_installs_the_tables_for_their_owner(database):

@@ -1,4 +1,4 @@
-"""No migration or revision lets a role read more than before, whatever restricts that role."""
+"""No migration, revision or view lets a role read what a restriction hides from that role."""
 
 import re
 from contextlib import suppress
@@ -15,7 +15,7 @@ from tests.support.manual import examples
 
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]
 
-RELEASES = {"0.3": (2, 0), "0.4": (3, 0), "0.10": (4, 7)}
+RELEASES = {"0.3": (2, 0), "0.4": (3, 0), "0.10": (4, 7), "0.12": (4, 9)}
 """The chain format, and the last revision that the release installs."""
 HISTORY = """
     SELECT bitnexus.make_partitions(4096);
@@ -96,7 +96,7 @@ async def visible_secrets(owner):
     )
     rows = []
     for name, columns in await cursor.fetchall():
-        with suppress(InsufficientPrivilege):  # a view with `security_invoker`
+        with suppress(InsufficientPrivilege):  # a view that refuses the role
             async with owner.transaction(force_rollback=True):
                 await owner.execute("SET LOCAL ROLE tenant; SET LOCAL timezone = 'UTC'")
                 rows += await column(owner, f"SELECT ROW({columns})::text FROM {name}")  # noqa: S608 - our own names
@@ -193,6 +193,81 @@ async def test_a_tenant_keeps_its_own_rows_of_the_revised_views(owner):
     await owner.execute("SET LOCAL ROLE tenant")
     assert 1 == len(await column(owner, "SELECT account FROM bitnexus.accounts"))
     assert 3 == len(await column(owner, "SELECT memo FROM bitnexus.transfers"))
+
+
+async def leaks_of_views(owner):
+    """Return the views in which `tenant` sees a secret that the history's tables hide."""
+    found = {}
+    for name in (*POLICIES, *await relations(owner, "relkind = 'v'")):
+        with suppress(InsufficientPrivilege):
+            async with owner.transaction(force_rollback=True):
+                await owner.execute("SET LOCAL ROLE tenant; SET LOCAL timezone = 'UTC'")
+                rows = await column(owner, f"SELECT found::text FROM bitnexus.{name} AS found")  # noqa: S608 - our own names
+                found[name] = set(SECRET.findall(" ".join(rows)))
+    allowed = set().union(*(found.pop(table) for table in POLICIES))
+    return {name for name, secrets in found.items() if secrets - allowed}
+
+
+@pytest.mark.parametrize("table", POLICIES)
+@pytest.mark.parametrize("access", [ALL_TABLES, "GRANT pg_read_all_data TO tenant"])
+@pytest.mark.parametrize("release", ["0.3", "0.12"])
+async def test_no_view_shows_a_row_that_a_policy_hides(owner, release, access, table):
+    await install(owner, *RELEASES[release])
+    await owner.execute(HISTORY + ROLES)
+    await install(owner, 4)
+    await owner.execute(
+        f"{access}; ALTER TABLE bitnexus.{table} ENABLE ROW LEVEL SECURITY;"
+        f"CREATE POLICY own ON bitnexus.{table} USING ({POLICIES[table]})"
+    )
+    assert set() == await leaks_of_views(owner)
+    assert [] == await schema._missing_revisions(owner)
+
+
+async def test_every_view_refuses_a_role_that_is_restricted_on_all_tables(owner):
+    await install(owner, 2)
+    await install(owner, 4)  # replaces views that already have the check
+    await owner.execute(f"{ROLES}; {ALL_TABLES}")
+    for table in POLICIES:
+        await owner.execute(f"ALTER TABLE bitnexus.{table} ENABLE ROW LEVEL SECURITY")
+    views = await relations(owner, "relkind = 'v'")
+    for name in (*views, "entries_page('ada')"):
+        with pytest.raises(InsufficientPrivilege, match="would bypass the row-level security"):
+            async with owner.transaction():
+                await owner.execute(f"SET LOCAL ROLE tenant; SELECT FROM bitnexus.{name}")
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "ALTER TABLE bitnexus.decisions DISABLE ROW LEVEL SECURITY",
+        "CREATE POLICY whole ON bitnexus.decisions TO staff USING (true)",
+        "ALTER ROLE tenant BYPASSRLS",
+    ],
+)
+async def test_an_unrestricted_role_without_authors_reads_the_views(owner, change):
+    await install(owner, 4)
+    await owner.execute(
+        f"{HISTORY}{ROLES}; GRANT SELECT ON bitnexus.transfers, bitnexus.entry_details TO tenant;"
+        f"ALTER TABLE bitnexus.decisions ENABLE ROW LEVEL SECURITY; {change}; SET LOCAL ROLE tenant"
+    )
+    assert 6 == len(await column(owner, "SELECT memo FROM bitnexus.transfers"))
+    page = "SELECT memo FROM bitnexus.entries_page('secret_account_1')"
+    assert ["secret_memo_1"] == await column(owner, page)
+
+
+async def test_the_check_of_row_security_changes_no_scan_or_join(owner):
+    async def plans():
+        found = {}
+        for name in await relations(owner, "relkind = 'v'"):
+            lines = await column(owner, f"EXPLAIN (COSTS OFF) TABLE bitnexus.{name}")
+            found[name] = re.findall(r"\w+ (?:Scan|Join|Loop)(?: using \w+)?", "\n".join(lines))
+        return found
+
+    await install(owner, *RELEASES["0.12"])
+    await owner.execute(HISTORY)
+    before = await plans()
+    await install(owner, 4)
+    assert before == await plans()
 
 
 async def test_the_query_of_the_manual_revokes_the_grants_of_earlier_releases(owner):
