@@ -30,6 +30,7 @@ from tests.node.books_stage import served_books
 from tests.node.client.failover_scenarios import SCENARIOS
 from tests.programs import require_npm_packages, require_program
 from tests.support.manual import examples_in, text_of
+from tests.support.plain_http import TAKES_TOKEN
 from tests.tools.typescript_package import PACKAGE, built, copy_package, run, thorough
 from tools.packages import cluster
 
@@ -70,6 +71,23 @@ for await (const block of new Ledger(options).events({ from })) {
 
 def test_the_package_has_the_version_of_the_ledger():
     assert VERSION == json.loads((ROOT / PACKAGE / "package.json").read_text())["version"]
+
+
+@pytest.mark.asyncio
+async def test_a_token_needs_tls_or_loopback_or_the_variable(built):
+    program = """
+    import { Ledger } from "bitnexus-ledger-client";
+    for (const url of process.argv.slice(1)) {
+      new Ledger({ urls: [url] });
+      try { console.log(Boolean(new Ledger({ urls: [url], token: "secret" }))); }
+      catch (error) { console.log(!error.message.includes("BITNEXUS_INSECURE_HTTP") && error); }
+    }
+    """
+    command = "node", "--input-type=module", "--eval", program, *TAKES_TOKEN
+    for value in ("", "1"):
+        output = await run(*command, cwd=built, BITNEXUS_INSECURE_HTTP=value)
+        expected = [is_allowed or bool(value) for is_allowed in TAKES_TOKEN.values()]
+        assert expected == list(map(json.loads, output.split()))
 
 
 @pytest.mark.asyncio

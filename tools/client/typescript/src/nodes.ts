@@ -93,6 +93,12 @@ function pinnedClusterId(): string | undefined {
   return pinned ? checked(pinned, "hash", "BITNEXUS_CLUSTER_ID") : undefined;
 }
 
+/** Throws UsageError if a token would travel to another host without TLS. */
+function checkPlainHttp({ protocol, hostname }: URL): void {
+  if (protocol === "https:" || /^(localhost|\[::1\]|127(\.\d+){3})$/.test(hostname) || process.env.BITNEXUS_INSECURE_HTTP === "1") return;
+  throw new UsageError(`urls: plain HTTP would expose the token on its way to ${hostname}. Use https, or set BITNEXUS_INSECURE_HTTP=1 if the network encrypts all traffic`);
+}
+
 export class Nodes {
   readonly #endpoints: Endpoint[];
   readonly #options: LedgerOptions;
@@ -107,6 +113,7 @@ export class Nodes {
     if (token !== undefined && !/^[!-~]+$/.test(token)) throw new UsageError("token: must be one word of ASCII characters");
     const trust = new TrustStore(ca, ca_file);
     this.#endpoints = urls.map((url) => new Endpoint(url.trim(), trust));
+    if (token !== undefined) for (const { url } of this.#endpoints) checkPlainHttp(new URL(url));
     this.#picker = new NodePicker(urls.length, { status: (node) => this.#status(node), ping: (node) => this.#ping(node) });
     this.#clusterId = cluster_id;
     this.#incarnation = incarnation ?? cluster_id; // a cluster's id is also its first incarnation

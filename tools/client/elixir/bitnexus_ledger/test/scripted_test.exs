@@ -1,6 +1,7 @@
 defmodule BitNexusLedger.ScriptedTest do
   @moduledoc "Invalid input, and responses that real nodes rarely send."
   use ExUnit.Case
+  import ExUnit.CaptureLog
   import ScriptedServer
 
   defmodule User do

@@ -34,7 +34,18 @@ defmodule BitNexusLedger.Config do
       valid? || raise ArgumentError, "the ledger client's setting #{inspect(name)} #{rule}"
     end
 
+    if config[:token], do: Enum.each(config.urls, &check_plain_http!(URI.parse(&1)))
     struct!(__MODULE__, config)
+  end
+
+  defp check_plain_http!(%URI{scheme: scheme, host: host}) do
+    loopback? = String.downcase(host) =~ ~r/\A(localhost|::1|127(\.\d+){3})\z/
+
+    if scheme == "http" and not loopback? and System.get_env("BITNEXUS_INSECURE_HTTP") != "1" do
+      raise ArgumentError,
+            "plain HTTP would expose the token on its way to #{host}. Use https, " <>
+              "or set BITNEXUS_INSECURE_HTTP=1 if the network encrypts all traffic"
+    end
   end
 
   defp pinned_cluster_id do

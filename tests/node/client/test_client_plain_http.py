@@ -1,0 +1,39 @@
+"""No command or client sends a credential to another host without TLS. No test connects."""
+
+import pytest
+
+from bitnexus import Ledger, UsageError
+from bitnexus.cluster.errors import ExitCode
+from tests.node.cli_stage import run
+from tests.support.plain_http import TAKES_TOKEN
+
+VARIABLE = "BITNEXUS_INSECURE_HTTP"
+
+
+def is_accepted(url, **options):
+    try:
+        Ledger(["https://first.invalid", url], **options).close()
+    except UsageError as error:
+        if VARIABLE not in str(error):
+            raise
+        return False
+    return True
+
+
+@pytest.mark.parametrize(("url", "takes_token"), TAKES_TOKEN.items())
+def test_credential_needs_tls_or_loopback_or_the_variable(url, takes_token, monkeypatch):
+    assert is_accepted(url)
+    assert takes_token == is_accepted(url, token="secret")
+    assert takes_token == is_accepted(url.replace("//", "//ada:secret@"))
+    monkeypatch.setenv("BITNEXUS_TOKEN", "secret")
+    assert takes_token == is_accepted(url)
+    monkeypatch.setenv(VARIABLE, "1")
+    assert is_accepted(url)
+
+
+@pytest.mark.parametrize("line", ["balance ada", "status", "verify", "member list"])
+def test_command_names_the_variable(line, monkeypatch):
+    monkeypatch.setattr("socket.getaddrinfo", lambda *_, **__: pytest.fail("a name was resolved"))
+    result = run(*line.split(), "--node", "http://ledger.invalid", env={"BITNEXUS_TOKEN": "secret"})
+    assert ExitCode.USAGE == result.code
+    assert VARIABLE in result.error
