@@ -36,7 +36,7 @@ _ALL: Final = "#all"
 REQUESTS: Final = {
     "read/accounts": "accounts?limit=1000#all",
     "read/balance": "accounts/{fees}",
-    "read/balance-by-time": "accounts/{fees}?{month_end}",
+    "read/balance-by-time": "accounts/{fees}?{month_end}&by=time",
     "read/balance-by-date": "accounts/{fees}?{month_end}&by=date",
     "read/balance-by-date-at-index": "accounts/{fees}?{month_end}&by=date&at_index={block}",
     "read/entries-by-time": "accounts/{fees}/entries?{month}&by=time",
@@ -48,7 +48,7 @@ REQUESTS: Final = {
     "read/incoming-holds": "accounts/{fees}/incoming-holds?limit=100#all",
     "read/chart": "accounts/{fees}/balances",
     "read/trial-balance": "trial-balance?limit=1000#all",
-    "read/trial-balance-by-time": "trial-balance?{month_end}&limit=1000#all",
+    "read/trial-balance-by-time": "trial-balance?{month_end}&by=time&limit=1000#all",
     "read/trial-balance-by-date": "trial-balance?{month_end}&by=date&limit=1000#all",
     "read/tree-by-date-at-index": "account-tree?{month}&layout=flat&at_index={block}#all",
     "read/record-by-key": "transactions-by-key/{user}?key=k",
