@@ -27,7 +27,8 @@ ROUTE_NOTES: Final = {
     "listAccounts": (
         f"{_NAME_SCAN} It checks the balance and the metadata of at most 2,000 accounts. An account"
         " must match all filters. A page can be empty although `next` is set, so continue with the"
-        " same filters until `next` is null."
+        " same filters until `next` is null. To read all pages at one block, pass the first page's"
+        " `read_index` as `at_index`."
     ),
     "readAccount": _BY_DATE,
     "listEntries": _BY_DATE,

@@ -129,6 +129,7 @@ ACCOUNTS_PARAMETERS: Final = (
     _CONTAINS,
     *STATE_PARAMETERS,
     _NAMES,
+    AT_INDEX,
     LIMIT,
     AFTER,
     *READ_PARAMETERS,
@@ -247,14 +248,15 @@ async def account_reply(
 
 async def read_accounts(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a page of accounts. For a scoped token, search only within its scope."""
-    wanted = parse_account_filter(request.query)
+    wanted, pinned = parse_account_filter(request.query), request.query.optional_integer("at_index")
     if (names := _listed_names(request)) is not None:
         if wanted is not None:
             detail = "must not be combined with `min_balance`, `max_balance` or `metadata`"
             raise fault_error(ProblemKind.INVALID_REQUEST, "query.names", detail)
-        index = await pass_barrier(api, request)
+        index = await pass_barrier(api, request, pinned)
         states = map(api.node.account_at_hand, names)
-        is_small = all(one and one.controls.metadata_id is None for one in states)
+        is_newest = index == api.node.applied_index
+        is_small = is_newest and all(one and one.controls.metadata_id is None for one in states)
         async with nullcontext() if is_small else _slot(api, request, by_date=False):
             accounts, count = await api.node.books.accounts(names, index=index)
         if count < len(names):  # a short page would report the other accounts as missing
@@ -262,7 +264,7 @@ async def read_accounts(api: ApiContext, request: ApiRequest) -> Reply:
             raise fault_error(ProblemKind.TOO_LARGE, "query.names", detail)
         return Reply(_OK, encode_exact(AccountPage(accounts=accounts, next=None, read_index=index)))
     check_names(request, "after")
-    index, afters = await pass_barrier(api, request), request.query.readings("after")
+    index, afters = await pass_barrier(api, request, pinned), request.query.readings("after")
     accounts, last = await _page_of_accounts(api, request, afters, index, None, wanted)
     return Reply(_OK, encode_exact(AccountPage(accounts=accounts, next=last, read_index=index)))
 

@@ -24,9 +24,15 @@ TYPESCRIPT = """
 import { createInterface } from "node:readline";
 import { Ledger } from "bitnexus-ledger-client";
 const ledger = new Ledger(JSON.parse(process.argv[1]));
+async function collect(result) {
+  if (!result[Symbol.asyncIterator]) return result;
+  const items = [];
+  for await (const item of result) items.push(item);
+  return items;
+}
 for await (const line of createInterface(process.stdin)) {
   const [method, ...args] = JSON.parse(line);
-  const result = await ledger[method](...args).then(
+  const result = await collect(ledger[method](...args)).then(
     (ok) => ({ ok: ok instanceof Map ? [...ok.values()] : ok }),
     (error) => ({ error: error.message }),
   );
@@ -40,6 +46,7 @@ for line <- IO.stream() do
   atom = fn {name, value} -> {name, if(value == "json_null", do: :json_null, else: value)} end
   arguments = [path, Map.new(fields, atom), [urls: [url], token: token]]
   case apply(BitNexusLedger, String.to_atom(method), arguments) do
+    pages when is_function(pages) -> IO.puts(JSON.encode!(%{ok: Enum.to_list(pages)}))
     {:ok, result} -> IO.puts(JSON.encode!(%{ok: result}))
     {_, error} -> IO.puts(JSON.encode!(%{error: Exception.message(error)}))
   end

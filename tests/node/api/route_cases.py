@@ -69,7 +69,7 @@ def read_cases(of):
         return [Case(subject, query) for query in queries or [{}]]
 
     return {
-        "listAccounts": cases(None, *filters, *states)
+        "listAccounts": cases(None, *filters, *states, past)
         + [Case(None, q, None, (200, 413)) for q in names],
         "readAccount": cases(of.payer, {}, past, dated, {"at": "2999-01-01", "by": "time"}),
         "listEntries": cases(of.payer, *ranges),

@@ -74,7 +74,8 @@ def test_one_request_holds_a_hundred_usual_names(ledger, queries, count, request
 
 def test_a_later_request_never_reads_an_earlier_block(ledger, queries):
     found = ledger.get_accounts(WALLETS, consistency="local", min_index=1)
-    assert ["1", str(found[WALLETS[0]].read_index)] == [query["min_index"] for query in queries]
+    assert ["1", "1"] == [query["min_index"] for query in queries]
+    assert [None, str(found[WALLETS[0]].read_index)] == [query.get("at_index") for query in queries]
     assert {"local"} == {query["consistency"] for query in queries}
 
 

@@ -74,6 +74,8 @@ export interface AccountsQuery {
   max_balance?: string;
   /** Parameters such as `metadata.tier=gold`. Only accounts whose metadata has this string, number or boolean at this top-level key */
   metadata?: Record<string, string | number | boolean>;
+  /** As of this block. The node waits until it has it */
+  at_index?: number;
   /** The maximum number of items */
   limit?: number;
   /** The `next` cursor of the previous page */
@@ -922,7 +924,7 @@ export interface TruncatedWebhook {
 /** The type of each request field. */
 export const RULES = {
   AccountQuery: {"at?": "string", "at_index?": "integer", "by?": "string", "consistency?": "string", "min_index?": "integer"},
-  AccountsQuery: {"prefix?": "string", "match?": "string", "contains?": "string", "min_balance?": "string", "max_balance?": "string", "metadata?": "scalar{}", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
+  AccountsQuery: {"prefix?": "string", "match?": "string", "contains?": "string", "min_balance?": "string", "max_balance?": "string", "metadata?": "scalar{}", "at_index?": "integer", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
   ActivityQuery: {"outcome?": "string", "account?": "string", "under?": "string", "metadata?": "scalar{}", "min_amount?": "string", "max_amount?": "string", "currency?": "string", "from?": "string", "to?": "string", "memo?": "string", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
   AvailableBounds: {"min?": "string", "max?": "string"},
   EntriesQuery: {"from?": "string", "to?": "string", "by?": "string", "order?": "string", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},

@@ -130,13 +130,10 @@ export class Ledger {
     return this.#get(`accounts/${pathSegment(name)}`, "AccountQuery", query, options, (result: api.Account) => isAccount(result, name));
   }
 
-  /**
-   * Returns accounts by name, in the given order. Missing and forbidden accounts are omitted. Accounts with the same `read_index` are one
-   * snapshot. Long lists and large metadata need several requests, and a later request may reflect a later block.
-   */
+  /** Returns accounts by name, in the given order and as of one block. Missing and forbidden accounts are omitted. */
   async getAccounts(names: readonly string[], query: api.ReadQuery = {}, options: CallOptions = {}): Promise<Map<string, api.Account>> {
     const pending = splitNames(checked(names, "string[]", "names"));
-    const freshness = checked(query, "ReadQuery", "query");
+    const freshness: api.AccountsQuery = checked(query, "ReadQuery", "query");
     const found = new Map<string, api.Account>();
     while (pending.length > 0) {
       const [part] = pending.splice(0, 1);
@@ -144,7 +141,7 @@ export class Ledger {
       try {
         const page = await this.#nodes.send({ path: `${BASE}accounts`, query: { ...freshness, names: JSON.stringify(part) }, read }, this.#begin(options));
         for (const account of page.accounts) found.set(account.account, account);
-        freshness.min_index = page.read_index;
+        freshness.at_index = page.read_index;
       } catch (error) {
         if (!(error instanceof RejectedError) || error.problem.status !== TOO_LARGE || part.length === 1) throw error;
         const half = Math.floor(part.length / 2);
@@ -165,9 +162,10 @@ export class Ledger {
     return this.#get(`groups/${idToUuid(id)}`, "ReadQuery", query, options, isMatch);
   }
 
-  /** Yields the accounts that match the filters, sorted by name. */
+  /** Yields the accounts that match the filters, sorted by name and as of one block. */
   async *accounts(query: api.AccountsQuery = {}, options?: CallOptions): AsyncGenerator<api.Account, void> {
-    for await (const page of pages(query, (next) => this.accountsPage(next, options))) yield* page.accounts;
+    const read = (next: api.AccountsQuery) => this.accountsPage(next === query ? next : { ...next, at_index: next.min_index }, options);
+    for await (const page of pages(query, read)) yield* page.accounts;
   }
 
   async accountsPage(query: api.AccountsQuery = {}, options?: CallOptions): Promise<api.AccountPage> {

@@ -350,7 +350,7 @@ test("getAccounts divides a response that is too large, and never reads an earli
   const server = await node(t, problem(413, "too-large"), page(7, "c"), page(8, "another"), page(9, "b", "a"), problem(413, "too-large"));
   const ledger = ledgerOf([server]);
   assert.deepEqual([...(await ledger.getAccounts(["c", "b", "a"], { min_index: 2 })).keys()], ["c", "b", "a"]);
-  const sent = server.requests.map(({ url }) => new URL(`${url}`, server.url).searchParams).map((query) => `${query.get("names")} ${query.get("min_index")}`);
+  const sent = server.requests.map(({ url }) => new URL(`${url}`, server.url).searchParams).map((query) => `${query.get("names")} ${query.get("at_index") ?? query.get("min_index")}`);
   assert.deepEqual(sent, ['["c","b","a"] 2', '["c"] 2', '["b","a"] 7', '["b","a"] 7']);
   await assert.rejects(ledger.getAccounts(["a"]), { name: "RejectedError" });
   await assert.rejects(ledger.getAccounts("ada" as never), { name: "InvalidContentError" });

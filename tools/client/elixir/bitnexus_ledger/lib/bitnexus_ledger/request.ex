@@ -79,11 +79,12 @@ defmodule BitNexusLedger.Request do
     error in Error -> {:error, error}
   end
 
-  @doc "Returns the request for the page after `page`. All pages of a proof need the same `size`."
+  @doc "Returns the request for the page after `page`. Proofs and accounts keep their block."
   @spec next_page(t(), map()) :: t()
   def next_page(request, page) do
     position = page |> Map.take(["size"]) |> Map.put("after", page["next"])
-    %{request | query: Map.merge(request.query, position)}
+    block = if request.segments == ["accounts"], do: %{"at_index" => page["read_index"]}, else: %{}
+    %{request | query: request.query |> Map.merge(position) |> Map.merge(block)}
   end
 
   @doc "Returns the path and the query, with the node's timeout if the route takes a timeout."
