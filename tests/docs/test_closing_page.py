@@ -324,7 +324,7 @@ def check_journal(run):
     empty = ["tag:signer=KEY", *(f"tag:{name}" for name in unused), "tag:recorded not:tag:^author$"]
     assert empty == [query for query in queries if not listed(query)]
     assert ({"Accrued fee"}, set()) == (memos("tag:after-lock"), memos("date2:2025"))
-    run("bitnexus trial-balance --from 2025-01-01 --at 2025-12-31 --depth 2 --output year.csv")
+    run("bitnexus trial-balance --from 2025-01-01 --at 2025-12-31 --depth 2 --mirrored -o year.csv")
     totals = list(csv.DictReader(io.StringIO(Path("year.csv").read_text(encoding="utf-8-sig"))))
     for side in ("debit", "credit"):
         sums = Counter()

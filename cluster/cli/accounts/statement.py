@@ -111,8 +111,8 @@ def statement(
         bool | None,
         typer.Option(
             "--account/--records",
-            help="List the account's entries, or the user's records. (default: the account, unless"
-            " a user with this name has records)",
+            help="List the account's entries, or the user's records. Required for a name that"
+            " is both.",
             show_default=False,
         ),
     ] = None,
@@ -145,13 +145,11 @@ def statement(
         wanted = replace(wanted, form=SUFFIXES.get(output.suffix.lower()))
 
     async def work(ledger: LedgerClient) -> str:
-        if await _means_account(ledger, name) if of_account is None else of_account:
+        if of_account or await _means_account(ledger, name, wants_records=of_account is False):
             count = await _write_entries(ledger, name, wanted, as_json=nodes.as_json)
             return f"{count:,} {'entry' if count == 1 else 'entries'}"
         count = await _write_records(ledger, name, wanted, as_json=nodes.as_json)
-        if not count and of_account is None and not await _has_records(ledger, name):
-            print_note(f"no account is named {name!r}, and no user with that id has records")
-        elif not count and (since or until) and wanted.by is None:
+        if not count and (since or until) and wanted.by is None:
             print_note("no record was recorded in this period. For imported dates, pass --by date")
         return counted(count, "transaction")
 
@@ -187,18 +185,19 @@ async def _prove(
     )
 
 
-async def _means_account(ledger: LedgerClient, name: str) -> bool:
-    """Return whether `name` is only an account, so that opening one changes no user's statement."""
-    if not await has_account(ledger, name, "linearizable"):
-        return False
-    if await _has_records(ledger, name):
-        print_note(f"{name} is also an account. To list its transfers instead, pass --account")
-        return False
-    return True
-
-
-async def _has_records(ledger: LedgerClient, name: str) -> bool:
-    return bool((await ledger.history_page(name, limit=1)).transactions)
+async def _means_account(ledger: LedgerClient, name: str, *, wants_records: bool) -> bool:
+    """Return True for an account, and False for a user. Raises CommandError for both or neither."""
+    is_account = not wants_records and await has_account(ledger, name, "linearizable")
+    is_user = bool((await ledger.history_page(name, limit=1)).transactions)
+    if is_account and is_user:
+        detail = f"{name!r} is an account, and also a user with records"
+        raise CommandError(f"{detail}. Pass --account or --records", ExitCode.USAGE)
+    if not is_account and not is_user:
+        detail = f"no user with the id {name!r} has records"
+        if not wants_records:
+            detail = f"no account is named {name!r}, and no user with that id has records"
+        raise CommandError(detail, ExitCode.NOT_FOUND)
+    return is_account
 
 
 async def _write_entries(

@@ -51,13 +51,15 @@ class ReportOptions(PastOptions):
         int | None, typer.Option(metavar="N", min=1, help="Show only N levels of the names.")
     ] = None
     output: OutputOption = None
-    not_mirrored: Annotated[
-        bool,
+    is_mirrored: Annotated[
+        bool | None,
         typer.Option(
-            "--not-mirrored",
-            help="With --depth and --output: money in is a debit, as in imported bank statements.",
+            "--mirrored/--not-mirrored",
+            help="Required for totals. Pass --mirrored if a deposit lowers your bank account's "
+            "balance, and --not-mirrored if a deposit raises it, as in imported statements.",
+            show_default=False,
         ),
-    ] = False
+    ] = None
 
 
 @with_options(timeout=30.0)
@@ -72,8 +74,9 @@ def trial_balance(
     --output writes one row per account to a .csv or .xlsx file. With --depth, it writes each
     group's debit and credit for a general ledger instead. See docs/books/reports.md#close-a-month.
     """
-    if wanted.not_mirrored and not (wanted.depth and wanted.output):
-        raise CommandError("--not-mirrored needs --depth and --output", ExitCode.USAGE)
+    _check_signs(wanted)
+    if prefix or wanted.match is not None:
+        nodes.call(lambda ledger: _require_accounts(ledger, prefix, wanted.match))
     if wanted.first is None and wanted.output is None:
         _print_balances(prefix, wanted, nodes)
     elif wanted.basis != "date":
@@ -88,6 +91,32 @@ def trial_balance(
         nodes.call(lambda ledger: _write_totals(ledger, prefix, wanted, depth, output))
     else:
         nodes.call(lambda ledger: _write(ledger, prefix, wanted, output))
+
+
+def _check_signs(wanted: ReportOptions) -> None:
+    """Require the direction of the signs for totals, because the books do not show it."""
+    has_totals = bool(wanted.depth and wanted.output)
+    if has_totals and wanted.is_mirrored is None:
+        detail = (
+            "totals need --mirrored if a deposit lowers the balance of your bank account in the "
+            "ledger, or --not-mirrored if a deposit raises it, as in imported bank statements"
+        )
+        raise CommandError(detail, ExitCode.USAGE)
+    if not has_totals and wanted.is_mirrored is not None:
+        detail = "--mirrored and --not-mirrored need --depth and --output"
+        raise CommandError(detail, ExitCode.USAGE)
+
+
+async def _require_accounts(ledger: LedgerClient, prefix: str, match: str | None) -> None:
+    """Raise CommandError if no account matches, because a typo would yield an empty report."""
+    with exit_on(ValueError, code=ExitCode.USAGE, prefix="--match: "):
+        AccountPattern.parse(match)
+    page = await ledger.accounts_page(prefix, match=match, limit=1)
+    while not page.accounts and page.next is not None:
+        page = await ledger.accounts_page(prefix, match=match, limit=1, after=page.next)
+    if not page.accounts:
+        selection = " and ".join(repr(text) for text in (prefix, match) if text)
+        raise CommandError(f"no account matches {selection}", ExitCode.NOT_FOUND)
 
 
 def _print_balances(prefix: str, wanted: ReportOptions, nodes: ClientOptions) -> None:
@@ -151,7 +180,7 @@ async def _write_totals(
     async for page in _pages(ledger, prefix, wanted):
         subtotals += totals_at(_accounts_of(page), depth)
         count += len(page.rows)
-    totals, is_mirrored = totals_at(subtotals, depth), not wanted.not_mirrored
+    totals, is_mirrored = totals_at(subtotals, depth), bool(wanted.is_mirrored)
     period = tables.period_cells(page, wanted.first, wanted.at)
 
     async def rows() -> AsyncIterator[Sequence[tables.Cell]]:
@@ -178,8 +207,7 @@ async def _write_totals(
 async def _pages(
     ledger: LedgerClient, prefix: str, wanted: ReportOptions
 ) -> AsyncIterator[TreePage]:
-    with exit_on(ValueError, code=ExitCode.USAGE, prefix="--match: "):
-        pattern = AccountPattern.parse(wanted.match)
+    pattern = AccountPattern.parse(wanted.match)
     _check_period(wanted)
     async for page in ledger.account_tree(
         pattern.narrow(prefix),

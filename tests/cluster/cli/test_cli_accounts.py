@@ -126,7 +126,7 @@ def test_an_account_does_not_change_the_statement_of_a_user(served, command, tmp
     assert f"statement --account {ada}" in command(f"transactions {ada}").stderr
     assert f"accounts/{ada}/entries" in command(f"transactions {ada} --json").document["notice"]
     assert f"statement --account {ada}" in command(f"totals {ada}").stderr
-    assert "no account is named 'adda'" in command("statement adda").stderr
+    assert "no account is named 'adda'" in command("statement adda", ExitCode.NOT_FOUND).stderr
     written = command(f"statement {ada} --kind transfer --output {tmp_path}/ada.txt")
     assert written.stdout.startswith("wrote 1 entry of ")
     assert 5 == len((tmp_path / "ada.txt").read_text().splitlines())

@@ -34,7 +34,9 @@ def test_statements_and_the_trial_balance(balances, export):
         assert balance == sums(export(f"statement {name}"), "amount", "currency").total()
 
 
-@pytest.mark.parametrize(("depth", "flag", "sign"), [(2, "", -1), (1, "--not-mirrored", 1)])
+@pytest.mark.parametrize(
+    ("depth", "flag", "sign"), [(2, "--mirrored", -1), (1, "--not-mirrored", 1)]
+)
 def test_the_totals_by_group(balances, export, depth, flag, sign):
     rows = export(f"trial-balance --from 2025-02-01 --depth {depth} {flag}")
     january = export(f"trial-balance --at 2025-01-31 --depth {depth} {flag}")
@@ -51,7 +53,9 @@ def test_the_totals_by_group(balances, export, depth, flag, sign):
 
 @pytest.mark.usefixtures("balances")
 def test_totals_of_some_accounts_cause_a_warning(command, tmp_path):
-    result = command(f"trial-balance --depth 2 -o {tmp_path}/own.csv", token="market-read")
+    result = command(
+        f"trial-balance --depth 2 --mirrored -o {tmp_path}/own.csv", token="market-read"
+    )
     assert "the totals in EUR do not balance" in result.stderr
     assert "bank" not in Path(tmp_path, "own.csv").read_text("utf-8")
     command(f"trial-balance --not-mirrored -o {tmp_path}/all.csv", ExitCode.USAGE)
