@@ -17,7 +17,7 @@ from bitnexus.cluster.bookkeeping.imports.lookups import for_each
 from bitnexus.cluster.cli.accounts.far_dates import question_dates
 from bitnexus.cluster.cli.node_options import with_options
 from bitnexus.cluster.cli.write_options import WriteOptions
-from bitnexus.cluster.errors import CommandError, ExitCode, command_error
+from bitnexus.cluster.errors import CommandError, ExitCode, command_error, with_available
 from bitnexus.cluster.files import reading
 from bitnexus.cluster.output import counted, print_line, print_note, print_table, warn, write_json
 from bitnexus.consensus.accounts.operations import Movement, decode_operation
@@ -167,6 +167,7 @@ def _row(result: AnyResult | LedgerClientError) -> tuple[str, str, str, str]:
         return "", "", "failed", str(result)
     moved = ", ".join(f"{one.account} {one.amount:f} {one.currency}" for one in result.postings)
     detail = (getattr(result, "detail", None) or moved).removeprefix("declined: ")
+    detail = with_available(detail, result.available)
     return result.id, result.kind, result.status, detail
 
 

@@ -19,7 +19,9 @@ def test_decline_names_a_floor_other_than_zero(served, command, token):
             ledger.update_account(ada, floor=floor)
         line = f"transfer {ada} {shop} {amount} EUR --json"
         declined = command(line, ExitCode.DECLINED, token=token)
-        expected = f"declined: insufficient funds (100.00 EUR available, floor {floor})"
+        expected = (
+            f"declined: insufficient funds (100.00 available in account '{ada}', floor {floor})"
+        )
         assert declined.stderr.startswith(expected)
         receipt = command(f"receipt {declined.document['id']}", ExitCode.DECLINED, token=token)
         assert declined.stderr == receipt.stderr
@@ -28,7 +30,7 @@ def test_decline_names_a_floor_other_than_zero(served, command, token):
 def test_decline_does_not_name_a_floor_that_did_not_cause_it(served):
     _, ada, shop = served.open()
     with served.ledger() as ledger:
-        for floor, shown in [("100", "available, floor 100.00"), ("5", "available")]:
+        for floor, shown in [("100", "', floor 100.00"), ("5", "'")]:
             ledger.update_account(ada, floor=floor)
             with pytest.raises(
                 DeclinedError, match=rf"{shown}\)\. .* less than the account's floor"

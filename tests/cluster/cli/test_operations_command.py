@@ -28,7 +28,7 @@ def order(served, tmp_path):
 def test_a_group_is_previewed_and_recorded_once(command, order, encoding):
     write, balance = order
     preview = command(f"operations {write('100', atomic=True)} --dry-run", 29)
-    assert "insufficient funds (99.00 EUR available)" in preview.stdout
+    assert "insufficient funds (99.00 available in account " in preview.stdout
     assert "Nothing was recorded" in preview.stdout
     file = write("2", encoding, atomic=True)
     first, again = (json.loads(command(f"operations {file} --json").stdout) for _ in range(2))

@@ -103,7 +103,7 @@ def test_a_declined_group_raises_the_error_of_its_member_and_moves_nothing(ledge
 
     assert run(dry_run=True) == ["group_declined", "insufficient_funds", "group_declined"]
     for _ in range(2):
-        with pytest.raises(DeclinedError, match=r"operation 1 .* \(40.00 EUR available") as caught:
+        with pytest.raises(DeclinedError, match=r"operation 1 .* insufficient funds") as caught:
             run()
         error = caught.value
         assert (error.position, error.account, error.available) == (1, ada, Decimal(40))
