@@ -176,7 +176,7 @@ class Marketplace:
         seller = f"market:seller:{self._order(order)[0]}"
         with self.ledger.atomic() as group:
             group.transfer(f"{seller}:debt", seller, amount, "EUR")
-            to_card = [(seller, -amount, "EUR"), ("market:cards", amount, "EUR")]
+            to_card = [(seller, amount.copy_negate(), "EUR"), ("market:cards", amount, "EUR")]
             group.reverse(f"market:sale:{order}", postings=to_card, id=f"market:cb:{name}")
             group.transfer(seller, f"{seller}:debt", currency="EUR", up_to=amount, at_least=0)
 

@@ -3,6 +3,7 @@
 import argparse
 import sys
 from collections.abc import Callable, Iterable
+from decimal import getcontext
 from itertools import islice, takewhile
 from typing import Any
 
@@ -11,6 +12,8 @@ from psycopg.rows import namedtuple_row
 from psycopg.sql import SQL, Identifier
 
 from bitnexus import Ledger, Operations, Transfer, id_to_uuid
+
+getcontext().prec = 100  # the default precision would round to 28 digits
 
 Database = psycopg.Connection[Any]
 Row = Any

@@ -8,6 +8,7 @@ import os
 import re
 import sys
 from contextlib import suppress
+from decimal import localcontext
 from pathlib import Path
 
 from bitnexus import DeclinedError, Ledger, Transfer
@@ -25,7 +26,8 @@ def pay(homes: dict[str, Ledger], payer: str, payee: str, amount: str, order: st
 
 def settle(source: Ledger, target: Ledger, debit: Transfer) -> None:
     """Deliver or return the money that a transfer has paid into the clearing account."""
-    amount = sum(posting.amount for posting in debit.postings if posting.account == CLEARING)
+    with localcontext(prec=100):  # the default precision would round to 28 digits
+        amount = sum(posting.amount for posting in debit.postings if posting.account == CLEARING)
     if debit.status != "posted" or amount <= 0:
         return
     step, reference = f"{CLEARING}:{debit.id}", debit.id

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import datetime as dt
 import hashlib
+import re
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from decimal import Decimal
@@ -73,6 +74,8 @@ KeyLike = str | bytes
 _Value = TypeVar("_Value")
 
 MAX_KEY_BYTES: Final = 1024
+_SMALL_DECIMAL: Final = re.compile(r"-?[0-9](\.[0-9]{1,17})?E-[0-9]{1,2}")
+"""The form in which `str` writes a Decimal below 0.000001, such as "1E-18"."""
 _FOLLOW_UPS: Final[dict[str, type[Void | Reverse | Increase]]] = {
     "void": Void,
     "reverse": Reverse,
@@ -328,6 +331,8 @@ def id_of_key(kind: str, scope: str, key: str) -> bytes:
 
 def amount_text(field: str, amount: object) -> str:
     """Return the canonical text of a str, a Decimal or an int. A float is not exact."""
+    if isinstance(amount, str) and "E" in amount and _SMALL_DECIMAL.fullmatch(amount):
+        amount = Decimal(amount)
     if isinstance(amount, Decimal):
         is_near = amount.is_finite() and abs(amount.adjusted()) <= 2 * MAX_DIGITS
         amount = f"{amount:f}" if is_near else str(amount)

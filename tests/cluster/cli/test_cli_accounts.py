@@ -133,7 +133,7 @@ def test_an_account_and_a_user_with_one_name_have_separate_statements(served, co
     assert written.stdout.startswith("wrote 1 entry of ")
     assert 5 == len((tmp_path / "ada.txt").read_text().splitlines())
     command(f"submit --user {ada} --kind note --payload 1")
-    records = command(f"statement {ada} --records --json")
+    assert "note" == command(f"statement {ada} --records --json").document["kind"]
     entries = command(f"statement {ada} --account --json").documents
     assert ["100.00"] == [one["balance"] for one in entries]
     command(f"statement unknown --account --output {tmp_path}/none.txt", ExitCode.NOT_FOUND)
