@@ -14,11 +14,13 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.offline.backup import committed_index, is_backup
 from bitnexus.cluster.offline.chain_auditor import roster_of
-from bitnexus.node.config import LOCK_FILE, ConfigError, load_config
+from bitnexus.node.config import CHAIN_DIRECTORY, LOCK_FILE, ConfigError, load_config
 from bitnexus.node.peers.http_place import local_address
 from bitnexus.node.peers.probe import probe
 from bitnexus.node.recovery.bootstrap import remembers
 from bitnexus.node.recovery.repository.divergence import has_transactions
+from bitnexus.node.system.files.chain_origin import is_copy
+from bitnexus.node.system.files.saved_alarms import load_alarms
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -61,10 +63,12 @@ def require_current(stale: str | None, what: str) -> None:
 
 
 def _has_every_commit(chain: ChainStore, data_dir: Path) -> bool:
-    """Return True for the chain of the only voter, without which nothing can be committed."""
+    """Return True for the only voter's original chain, without which nothing can be committed."""
     voter, *others = roster_of(chain).latest.voters
     is_only_voter = not others and remembers(chain, voter)
     first_unsure = committed_index(chain, data_dir) + 1
+    if is_copy(data_dir, data_dir / CHAIN_DIRECTORY) or load_alarms(data_dir):
+        return False
     return is_only_voter and not has_transactions(chain, first_unsure, chain.last_index)
 
 

@@ -396,7 +396,7 @@ def _plan(
     for block in newer:
         roster.append(block)
     known = KnownMembership(roster, chain.hard_state.commit_index, roster.incarnations)
-    may_lack_blocks = copies.refusal is not None or copies.repository_error is not None
+    may_lack_blocks = any((copies.refusal, copies.repository_error, copies.is_repository_empty))
     recovery = plan_recovery(
         chain,
         recovery_key or bootstrap.identity,

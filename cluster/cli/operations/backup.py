@@ -26,9 +26,11 @@ from bitnexus.cluster.offline.force_recovery import NO_RECOVERY_KEY
 from bitnexus.cluster.offline.freshness import require_current, wait_until_current
 from bitnexus.cluster.output import counted, print_result, progress_bar, warn
 from bitnexus.node.api.messages.serializers import time_text
+from bitnexus.node.config import CHAIN_DIRECTORY, load_config
 from bitnexus.node.recovery.repository.check import CheckResult, RepositoryCheck
 from bitnexus.node.recovery.repository.repository import Repository, open_repository
 from bitnexus.node.recovery.repository.writer import append_blocks, newest_block
+from bitnexus.node.system.files.chain_origin import is_copy
 from bitnexus.node.system.files.staged import require_empty_directory
 
 if TYPE_CHECKING:
@@ -111,6 +113,8 @@ def back_up_to_repository(data_dir: Path, location: str, *, as_json: bool) -> No
         stale = wait_until_current(chain, data_dir)
         through, cluster_id = committed_index(chain, data_dir), chain.cluster_id
         last = newest_block(repository, chain, through, may_repair=True)
+        if last is None and stale:
+            _refuse_own_repository(data_dir, location)
         first = 0 if last is None else last.index + 1
         with progress_bar("back up", total=max(1, through + 1 - first)) as move:
             for written in append_blocks(repository, chain, after=last, through=through):
@@ -140,6 +144,19 @@ def back_up_to_repository(data_dir: Path, location: str, *, as_json: bool) -> No
         as_json=as_json,
     )
     require_current(stale, "the backup")
+
+
+def _refuse_own_repository(data_dir: Path, location: str) -> None:
+    """Keep a copied chain out of its node's empty repository, which would confirm that chain."""
+    if not is_copy(data_dir, data_dir / CHAIN_DIRECTORY):
+        return
+    own = load_config(data_dir).backup_repository
+    if own is not None and Path(own).resolve() == Path(location).resolve():
+        raise CommandError(
+            f"{location} has no blocks, and {data_dir} is a copy that may lack payments. Check the "
+            "repository's mount, or back up to another location",
+            ExitCode.REPOSITORY_UNAVAILABLE,
+        )
 
 
 def _check(

@@ -1,19 +1,16 @@
 """Keeps a node from sealing while its chain is a copy that may lack committed blocks.
 
 The chain is current once the backup repository or PostgreSQL has blocks but no transaction that
-the chain lacks, or once another leader has committed a transaction. A node without such a copy has
-nothing to compare its chain with, so it does not wait.
+the chain lacks, or once half of the voters run on their original files. A node with neither a
+repository nor PostgreSQL does not wait.
 """
 
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
-from bitnexus.node.recovery.repository.divergence import has_transactions
-from bitnexus.node.system.aio.futures import resolver, uninterrupted
 from bitnexus.node.system.files.chain_origin import ORIGIN_FILE, is_copy, save_origin
 from bitnexus.node.system.files.recovery_marker import COPY_SETTINGS
 from bitnexus.node.system.log import get_logger
@@ -21,9 +18,10 @@ from bitnexus.node.system.log import get_logger
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from bitnexus.consensus.messages import MemberId
+    from bitnexus.consensus.raft import Raft
     from bitnexus.node.config import NodeConfig
-    from bitnexus.node.runtime.loop import MemberLoop
-    from bitnexus.storage.chain.store import ChainStore
+    from bitnexus.node.peers.report import Report
 
 POLL_S: Final = 0.1
 
@@ -69,15 +67,13 @@ class CopiedChain:
         except OSError as error:  # a node must start on a full disk
             _log.error("chain_origin_not_saved", error=str(error))
 
-    async def follow(self, loop: MemberLoop, chain: ChainStore) -> None:
-        """Confirm the chain when a transaction is committed, which only a current leader seals."""
-        if self.confirmed.is_set():
-            return
-        caught_up: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        loop.read(resolver(caught_up))
-        checked = await caught_up  # earlier blocks may come from another outdated copy
+    async def watch_voters(
+        self, raft: Raft, last_report: Callable[[MemberId], Report | None]
+    ) -> None:
+        """Confirm the chain once every majority includes a voter whose chain is no such copy."""
         while not self.confirmed.is_set():
-            await asyncio.sleep(POLL_S)
-            first, checked = checked + 1, max(checked, loop.applied_index)
-            if await uninterrupted(partial(has_transactions, chain, first, checked)):
+            reports = filter(None, map(last_report, raft.voters - {raft.member}))
+            originals = sum(not report.is_copy for report in reports)
+            if len(raft.voters) - originals <= len(raft.voters) // 2:
                 self.confirm()
+            await asyncio.sleep(POLL_S)

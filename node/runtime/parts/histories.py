@@ -44,9 +44,7 @@ class Histories:
         )
         self.backup: ContinuousBackup | None = None
         self.checkpointer: Checkpointer | None = None
-        self.copy_tasks: list[Callable[[], Coroutine[None, None, None]]] = [
-            partial(self.rollbacks.copied.follow, loop, chain)
-        ]
+        self.copy_tasks: list[Callable[[], Coroutine[None, None, None]]] = []
         """The tasks of the configured copies. A copy's comparison must start before its writer."""
         if config.backup_repository is not None:
             self.backup = ContinuousBackup(

@@ -1,7 +1,7 @@
-"""Detects a chain file that is a copy, as after `tar`, `cp` or a move to another volume.
+"""Detects a chain file that is a copy, as after unpacking it or moving it to another volume.
 
 The file `chain-origin` has the inode and the birth time of the chain file on which the node last
-ran. A volume snapshot keeps both values, so it cannot be detected.
+ran. A volume snapshot and an overwrite in place keep both values, so they cannot be detected.
 """
 
 from __future__ import annotations

@@ -13,7 +13,8 @@ from typing import Final
 _MOUNTS: Final = Path("/proc/self/mountinfo")
 _NETWORK_TYPES: Final = frozenset(
     {"afs", "beegfs", "ceph", "cifs", "lustre", "nfs", "nfs4", "smb3", "smbfs"}
-    | {f"fuse.{name}" for name in ("ceph-fuse", "gcsfuse", "glusterfs", "rclone", "s3fs", "sshfs")}
+    | {f"fuse.{name}" for name in ("ceph-fuse", "glusterfs", "juicefs", "sshfs")}
+    | {f"fuse.{name}" for name in ("gcsfuse", "rclone", "s3fs")}
 )
 """File systems that several machines can mount. A virtual machine's shared folder is local."""
 

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from bitnexus.node.protocol.outcomes import RefusedError
 from bitnexus.node.runtime.node import Node
+from tests.node.cli_stage import run
 from tests.node.probes import alarm_codes, record
 from tests.node.real_nodes import cluster_folders, started_nodes
 from tests.node.runtime.monitors.copies import (
@@ -85,15 +86,37 @@ async def test_an_empty_copy_confirms_nothing(tmp_path, copy, remedy):
     await write_session([config], **(copy if remedy == "delete the file" else {}))
 
 
-async def test_a_transaction_of_another_leader_confirms_a_moved_member(tmp_path):
+async def test_the_other_voters_confirm_a_moved_member(tmp_path):
     configs = cluster_folders(tmp_path, 3)
     await write_session(configs)
-    move(configs[2])
-    outage = backups_in(tmp_path / "unmounted")
-    *originals, moved_config = (replace(config, **outage) for config in configs)
-    async with started_nodes(originals) as (original, _):
-        await record(original)
-        async with Node(moved_config) as moved:
-            await until(lambda: "PENDING" in alarm_codes(moved) and moved.ready)
-            await record(moved)
+    move(configs[0])
+    moved_config, second, third = (
+        replace(config, **backups_in(tmp_path / "unmounted")) for config in configs
+    )
+    async with started_nodes([moved_config, second]) as (moved, _):
+        await until(lambda: "PENDING" in alarm_codes(moved))  # `second` alone may lack payments
+        async with Node(third):
             await until(lambda: "PENDING" not in alarm_codes(moved))
+            await record(moved)
+
+
+async def test_a_rebuilt_chain_is_no_copy(tmp_path):
+    (config,) = cluster_folders(tmp_path, 1)
+    await write_session([config])
+    with (config.chain_dir / "data.mdb").open("r+b") as file:
+        file.write(bytes(512))
+    async with Node(replace(config, **backups_in(tmp_path / "unmounted"))) as node:
+        assert "PENDING" not in alarm_codes(node)
+        await record(node)
+
+
+async def test_a_backup_of_a_copied_chain_does_not_fill_an_empty_mount_point(tmp_path, mount):
+    (config,) = cluster_folders(tmp_path, 1)
+    await write_session([config])
+    move(config)
+    own = f'name = "node1"\nhttp_port = 0\nbackup_repository = "{mount}"\n'
+    (config.data_dir / "node.toml").write_text(own)
+    backup = ("backup", "--data-dir", config.data_dir, "--repository")
+    assert 30 == run(*backup, mount).code
+    assert [] == list(mount.iterdir())
+    assert 15 == run(*backup, tmp_path / "rescued").code
