@@ -37,7 +37,10 @@ class ReadRequest:
     status: Annotated[str | None, _column(help="Whether a payment is pending or failed.")] = None
     ignore_columns: Annotated[
         list[str] | None,
-        _column(metavar="A,B", help="Columns that do not affect the amounts or the date."),
+        _column(
+            metavar="A,B",
+            help="Columns that affect no amount or date. `import` does not record them.",
+        ),
     ] = None
     mapping: Annotated[
         Path | None,
@@ -107,7 +110,9 @@ class ReadRequest:
     ] = None
     keep_rows: Annotated[
         list[str] | None,
-        _of_table(metavar="ROWS", help="Read these rows even if they look like totals."),
+        _of_table(
+            metavar="ROWS", help="Read these rows even if they look like totals or duplicates."
+        ),
     ] = None
 
 
@@ -181,8 +186,13 @@ class TransfersRequest(FileRequest):
         bool, typer.Option("--open-accounts", help="Open the accounts that do not exist.")
     ] = False
     floor: Annotated[
-        str, typer.Option(metavar="AMOUNT|none", help="The floor of the accounts that are opened.")
-    ] = "none"
+        str | None,
+        typer.Option(
+            metavar="AMOUNT|none",
+            help="The floor of the accounts that are opened. A list of transfers requires it. "
+            "(default for a statement: none)",
+        ),
+    ] = None
     opening_from: Annotated[
         str | None,
         typer.Option(

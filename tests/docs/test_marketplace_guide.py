@@ -82,10 +82,10 @@ def test_the_commands_with_the_guide_s_tokens(tmp_path, served):
 
     today = time.strftime("%Y-%m-%d", time.gmtime())
     (tmp_path / "statement.csv").write_text(
-        f"Date,Text,Amount,Balance\n{today},Deposit,30.00,30.00\n"
+        f"Date,Text,Amount,Balance\n{today},Deposit market:in:d1,30.00,30.00\n"
         f"{today},SEPA market:payout:7-2026-03-31,-70.00,-40.00\n"
     )
-    assert "1 matched by reference, 1 by amount" in shell(reconcile, "market-read")
+    assert "2 matched by reference, 0 by amount" in shell(reconcile, "market-read")
 
     # The same service again, with authorisations that last a second instead of seven days.
     source = tmp_path / "marketplace.py"

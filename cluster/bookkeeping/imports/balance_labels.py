@@ -11,7 +11,6 @@ from enum import IntEnum
 from itertools import accumulate
 from typing import Final
 
-from bitnexus.cluster.bookkeeping.imports.amounts import currency_code
 from bitnexus.cluster.bookkeeping.imports.names import fold, summary_labels
 
 _TERMS: Final = (
@@ -23,17 +22,11 @@ _MENTION: Final = re.compile(
     r"(?<!re)balan[cç](?!e[ _]?transfers?\b)|\bbal\b|sald[oi]|\bsolde\b|zůstat|zostat|egyenleg"
     rf"|bakiye|остат[ок]|баланс|залиш|υπ[οό]λοιπο|余额|餘額|结余|残高|잔액|رصيد|יתר[הת]|{_TERMS}"
 )
-_MONTH: Final = r"(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*\.?"
-_DATE: Final = re.compile(
-    r"\d{1,4}([./-])\d{1,2}\1\d{1,4}"
-    rf"|\d\d?(st|nd|rd|th)?[ .-]+{_MONTH}[ ,-]+\d{{2,4}}|\b{_MONTH} \d\d?(st|nd|rd|th)?,? \d{{4}}"
+_PAYMENT: Final = re.compile(
+    r"transfer|\b(xfer|trf)\b|traspaso|payout|sweep|autopay|ausgleich|top.?up|recarga|ricarica"
+    r"|пополнени|invoice|fattur|factur|rechnung\b|\b(inv|ft)\."
 )
-_WORD: Final = re.compile(r"[^\W_]+")
-_CONNECTIVES: Final = frozenset(
-    {"as", "at", "of", "on", "in", "en", "per", "am", "vom", "zum", "au", "al", "del", "em", "op"}
-)
-_BARE_WORDS: Final = frozenset({"balance", "saldo", "solde"})
-"""Payers write these words alone for the rest of a price."""
+_WORD: Final = re.compile(r"[^\W\d_]+")
 _LABEL_CHARACTERS: Final = 200
 _NAME_WORDS: Final = 3
 
@@ -42,13 +35,11 @@ class Label(IntEnum):
     """The evidence that a text labels a balance, the weakest first."""
 
     NONE = 0
-    """The text has no word for a balance, or is `Balance transfer`."""
+    """The text has no word for a balance, or names a payment, as `Balance top-up` does."""
     MENTION = 1
-    """The text has a word for a balance, as `Balance top-up` does."""
+    """The text has a word for a balance, as `Balance due` does."""
     TERM = 2
     """The text has a bank's term for a balance, as `Closing balance for January` does."""
-    NAME = 3
-    """The text is the name of a balance, apart from a date, a currency and punctuation."""
 
 
 def mentions_balance(text: str) -> bool:
@@ -56,16 +47,17 @@ def mentions_balance(text: str) -> bool:
     return _MENTION.search(text.lower()) is not None
 
 
+def names_payment(text: str) -> bool:
+    """Return whether a text contains a known word for a transfer, a top-up or an invoice."""
+    return _PAYMENT.search(text.lower()) is not None
+
+
 def rate_label(cell: str) -> Label:
     """Return the evidence that a cell labels a balance."""
     if not mentions_balance(cell):
         return Label.NONE
     text = cell[:_LABEL_CHARACTERS].lower()
-    words = _WORD.findall(_DATE.sub(" ", text))
-    words = [fold(word) for word in words if word not in _CONNECTIVES and not currency_code(word)]
-    name = "".join(words)
-    if name not in _BARE_WORDS and summary_labels([name]):
-        return Label.NAME
-    starts = list(accumulate(words[:_NAME_WORDS]))
-    is_term = "balance" in summary_labels(starts) or _TERM.search(text)
-    return Label.TERM if is_term else Label.MENTION
+    starts = list(accumulate(map(fold, _WORD.findall(text)[:_NAME_WORDS])))
+    if "balance" in summary_labels(starts) or _TERM.search(text):
+        return Label.TERM
+    return Label.NONE if names_payment(text) else Label.MENTION

@@ -1,37 +1,32 @@
 """Finds the rows of a statement that have a date and an amount, but may be balances.
 
 There are two kinds of evidence: the label, and the equation `opening + payments = closing`. Either
-kind causes a warning. A question needs evidence that an ordinary payment does not give. A first
-deposit and a payment that empties the account also satisfy the equation, with a balance of zero.
+kind causes a question. A new account's first deposit and a payout that empties the account also
+satisfy the equation, with a balance of zero, so they cause a question only by their labels.
 """
 
 from __future__ import annotations
 
-import re
 from collections import deque
 from decimal import Decimal
-from itertools import combinations, pairwise, permutations, product
+from itertools import combinations, permutations, product
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from bitnexus.cluster.bookkeeping.imports.balance_labels import Label
+from bitnexus.cluster.bookkeeping.imports.balance_labels import Label, names_payment
 from bitnexus.cluster.bookkeeping.imports.balances import exact_sum, rounded
 from bitnexus.cluster.bookkeeping.imports.errors import RowFinding
 from bitnexus.node.protocol.amounts import EXACT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterator, Sequence
 
     from bitnexus.cluster.bookkeeping.imports.balances import Period
 
 MIN_SUMMED_ROWS: Final = 3
 """The fewest rows that a total can sum. With fewer, a match is often chance, as in 10, 20, 30."""
-_MIN_STEPS: Final = 2
-"""One equality among round amounts is often chance."""
 _MAX_STATED: Final = 40
 _MAX_LABELED: Final = 400
-_SHOWN_ROWS: Final = 20
 _SHOWN_CHARACTERS: Final = 60
-_PAYOUT: Final = re.compile(r"transfer|payout|sweep", re.IGNORECASE)
 
 
 class AmountRow(NamedTuple):
@@ -49,19 +44,10 @@ class AmountRow(NamedTuple):
     """Whether `--keep-rows` declares the row a transaction."""
 
 
-class _Match(NamedTuple):
-    """A row whose amount follows from the other rows."""
-
-    row: AmountRow
-    is_unusual: bool = False
-    """Whether a payment could give the equality only by chance."""
-
-
 class BalanceRows:
     """Examines the rows of one account in file order, in bounded memory."""
 
-    def __init__(self, header_row: int) -> None:
-        self._header_row = header_row
+    def __init__(self) -> None:
         self._ends: list[AmountRow] = []
         """The first and the last row."""
         self._by_date: list[AmountRow] = []
@@ -69,9 +55,7 @@ class BalanceRows:
         self._total = Decimal(0)
         self._stated: deque[tuple[int, Decimal]] = deque(maxlen=_MAX_STATED)
         """The row and the value of each possible balance that is not read as a transaction."""
-        self._labeled: dict[AmountRow, Decimal] = {}
-        """The rows with a label, each with the sum of the unlabeled rows before it."""
-        self._capacity = dict.fromkeys(Label, _MAX_LABELED)
+        self._labeled: list[AmountRow] = []
         self._unlabeled_total = Decimal(0)
         self._unlabeled_count = 0
         self._last_unlabeled: AmountRow | None = None
@@ -93,12 +77,11 @@ class BalanceRows:
             self._unlabeled_total = EXACT.add(self._unlabeled_total, row.amount)
             self._unlabeled_count += 1
             self._last_unlabeled = row
-        elif self._capacity[row.label]:
-            self._capacity[row.label] -= 1
-            self._labeled[row] = self._unlabeled_total
+        elif len(self._labeled) < _MAX_LABELED:
+            self._labeled.append(row)
 
     def findings(self, period: Period | None, direction: int) -> list[RowFinding]:
-        """Return a question for each likely balance, and warnings about the possible balances.
+        """Return a question for each row that may be a balance.
 
         `period` has the opening and the closing balance if a running balance confirms the amounts.
         `direction` is the row order that the running balance shows, as in `BalanceCheck`.
@@ -111,39 +94,33 @@ class BalanceRows:
         # From a balance of zero, the rows also add up if one of them is the opening balance.
         if not self._ends or any(map(all, confirming)):
             return []
-        matches = list(self._by_balance(period, direction) if period else self._by_sums())
-        following = {row for row, _ in matches if not row.is_kept and (row.label or not confirming)}
-        rows = following | {row for row in self._labeled if not (period and row.has_balance)}
-        asked = {row for row in rows if row.label == Label.NAME} | {
-            row
-            for row, is_unusual in matches
-            if row.label >= (Label.MENTION if is_unusual else Label.TERM)
+        matches = self._by_balance(period, direction) if period else self._by_sums()
+        following = {row for row in matches if not row.is_kept and (row.label or not confirming)}
+        labeled = {
+            row for row in self._labeled if row in following or not (period and row.has_balance)
         }
-        listed = _row_list(asked)
+        rows = labeled or following  # Among labeled balances, a payment can follow by chance.
+        listed = ",".join(str(row.row) for row in sorted(rows))
         advice = f"Pass `--skip-rows {listed}`, or list the transactions in `--keep-rows`"
-        found = [
-            RowFinding(row.row, f"{_cause(row, following)}. {advice}", is_question=True)
-            for row in asked
-        ]
-        groups = [[row] for row in following - asked] + [sorted(rows - following - asked)]
-        return sorted(found + [_warning(group, following) for group in groups if group])
+        return [RowFinding(row.row, f"{_cause(row, following)}. {advice}") for row in sorted(rows)]
 
-    def _by_balance(self, period: Period, direction: int) -> Iterator[_Match]:
+    def _by_balance(self, period: Period, direction: int) -> Iterator[AmountRow]:
         """Yield the ends whose amounts equal the running balance of the adjacent rows."""
         oldest, newest = sorted(self._ends, key=lambda row: (row.day, row.row * direction))
-        if _same_size(EXACT.add(period.opening, oldest.amount), oldest.amount):
-            yield _Match(oldest)
+        is_unconfirmed = oldest.label or not oldest.has_balance
+        if is_unconfirmed and _same_size(EXACT.add(period.opening, oldest.amount), oldest.amount):
+            yield oldest
         before = EXACT.subtract(period.closing, newest.amount)
         if not newest.has_balance and _same_size(before, newest.amount):
-            yield _Match(newest, is_unusual=before == newest.amount)
+            yield newest
 
-    def _by_sums(self) -> Iterator[_Match]:
+    def _by_sums(self) -> Iterator[AmountRow]:
         """Yield the rows that are the opening or the closing balance of the other rows."""
         unlabeled = self._unlabeled_total
         last = self._last_unlabeled
         is_long = self._unlabeled_count > MIN_SUMMED_ROWS
         if last and is_long and EXACT.subtract(unlabeled, last.amount) == last.amount:
-            yield _Match(last)
+            yield last
             if last not in self._ends:  # A total precedes the closing balance.
                 unlabeled = last.amount
         terms = [row for row in self._labeled if row.label >= Label.TERM]
@@ -151,14 +128,14 @@ class BalanceRows:
         if {row.day for row in self._ends} != {row.day for row in self._by_date}:
             candidates.update(self._by_date)
         for opening, closing in permutations(candidates, 2):
-            if opening.day <= (closing if opening.label else self._by_date[0]).day:
+            is_plausible = is_long or opening.label or closing.label
+            if is_plausible and opening.day <= (closing if opening.label else self._by_date[0]).day:
                 for payments in self._payments(unlabeled, opening, closing):
                     yield from self._as_pair(opening, payments, closing)
-        for row, (stated_row, stated) in product(candidates, self._stated):
+        for row, (_, stated) in product(candidates, self._stated):
             for payments in filter(None, self._payments(unlabeled, row)):
-                yield from self._with_stated(row, payments, stated_row, stated)
-        if self._are_periodic():
-            yield from (_Match(row, is_unusual=True) for row in self._labeled)
+                if self._follows_stated(row, payments, stated):
+                    yield row
 
     def _payments(self, unlabeled: Decimal, *balances: AmountRow) -> set[Decimal]:
         """Return the sum of the other rows, with and without the rows that have a label."""
@@ -169,53 +146,27 @@ class BalanceRows:
 
     def _as_pair(
         self, opening: AmountRow, payments: Decimal, closing: AmountRow
-    ) -> Iterator[_Match]:
-        is_plausible = payments or min(opening.label, closing.label) >= Label.TERM
-        if (
-            is_plausible
-            and not closing.is_kept
-            and _connects(opening.amount, payments, closing.amount)
-        ):
-            is_exact = rounded(EXACT.add(opening.amount, payments)) == rounded(closing.amount)
-            is_unusual = is_exact and bool(opening.label and closing.label)
-            if is_exact or not _is_payout(closing):
-                yield _Match(closing, is_unusual)
-            if self._total or opening.label:  # Otherwise the last row empties the account.
-                yield _Match(opening, is_unusual)
-
-    def _with_stated(
-        self, row: AmountRow, payments: Decimal, stated_row: int, stated: Decimal
-    ) -> Iterator[_Match]:
-        if not _connects(row.amount, payments, stated):
+    ) -> Iterator[AmountRow]:
+        if closing.is_kept or not payments or not _closes(opening.amount, payments, closing):
             return
+        yield closing
+        if self._total or opening.label:  # Otherwise the last row empties the account.
+            yield opening
+
+    def _follows_stated(self, row: AmountRow, payments: Decimal, stated: Decimal) -> bool:
+        if _same_size(self._total, stated):  # From a balance of zero, every row would follow.
+            return False
         other_end = max(self._ends, key=lambda end: abs(end.row - row.row))
-        if _same_size(self._total, stated):
-            # Every row satisfies this equation, so only the far end can be the other balance.
-            is_far = abs(stated_row - other_end.row) < abs(stated_row - row.row)
-            is_closing_title = stated_row < self._header_row and stated == self._total
-            if row.day > other_end.day if is_closing_title else not is_far:
-                return
         if row.day < other_end.day:
-            yield _Match(row)
-        elif rounded(EXACT.add(stated, payments)) == rounded(row.amount):
-            yield _Match(row, is_unusual=True)
-        elif not _is_payout(row):
-            yield _Match(row)
-
-    def _are_periodic(self) -> bool:
-        """Return whether all labeled rows differ by the rows between them, as daily balances do."""
-        steps = [
-            (EXACT.subtract(later.amount, earlier.amount), EXACT.subtract(after, before))
-            for (earlier, before), (later, after) in pairwise(self._labeled.items())
-        ]
-        return sum(bool(payments) for _, payments in steps) >= _MIN_STEPS and any(
-            all(rounded(change) == rounded(payments * sign) for change, payments in steps)
-            for sign in (1, -1)
-        )
+            return _connects(row.amount, payments, stated)
+        return any(_closes(value, payments, row) for value in (stated, stated.copy_negate()))
 
 
-def _is_payout(row: AmountRow) -> bool:
-    return not row.label and _PAYOUT.search(row.text) is not None
+def _closes(opening: Decimal, payments: Decimal, row: AmountRow) -> bool:
+    """Return whether a row has the closing balance, and is not a payout of that balance."""
+    closing = EXACT.add(opening, payments)
+    is_exact = rounded(closing) == rounded(row.amount)
+    return is_exact or (_same_size(closing, row.amount) and not names_payment(row.text))
 
 
 def _connects(start: Decimal, change: Decimal, end: Decimal) -> bool:
@@ -232,22 +183,3 @@ def _cause(row: AmountRow, following: set[AmountRow]) -> str:
     if row in following:
         causes.append("the amount follows from the other rows")
     return f"{' and '.join(causes)}, so the row may be a balance"
-
-
-def _warning(rows: list[AmountRow], following: set[AmountRow]) -> RowFinding:
-    """Return one warning for rows with the same cause. It quotes the strongest label."""
-    rows = sorted(rows, key=lambda row: -row.label)
-    first, *others = rows
-    text = _cause(first, following)
-    if others:
-        more = " and more" if len(others) > _SHOWN_ROWS else ""
-        text += f". Other rows mention a balance too: {_row_list(others[:_SHOWN_ROWS])}{more}"
-    advice = (
-        f"If it is a balance, pass `--skip-rows {first.row}`, after an `--undo` if the file is "
-        "already imported. `--keep-rows` removes this warning"
-    )
-    return RowFinding(first.row, f"{text}. {advice}", is_question=False)
-
-
-def _row_list(rows: Iterable[AmountRow]) -> str:
-    return ",".join(str(row.row) for row in sorted(rows))

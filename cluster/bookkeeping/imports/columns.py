@@ -72,7 +72,8 @@ class Columns:
         self._questions: list[str] = []
         self._assumed: dict[str, str] = {}
         ignored = (options.ignore_columns or "").split(",")
-        self._ignored = {self.find("ignore_columns", name) for name in ignored if name.strip()}
+        self.ignored = {self.find("ignore_columns", name) for name in ignored if name.strip()}
+        """The columns in `--ignore-columns`."""
         for role in (*USUAL_NAMES, "id_from"):
             if (value := getattr(options, role)) is not None:
                 self._select(role, value)
@@ -127,7 +128,7 @@ class Columns:
 
     def unassigned(self) -> list[int]:
         """Return the columns that have no role and are not listed in `--ignore-columns`."""
-        assigned = {at for role, at in self.roles.items() if role != "id_from"} | self._ignored
+        assigned = {at for role, at in self.roles.items() if role != "id_from"} | self.ignored
         return [at for at in range(len(self.names)) if at not in assigned]
 
     def is_constant(self, at: int) -> bool:
@@ -280,8 +281,25 @@ class Columns:
                 at for at in self.currencies.originals if len({row[at] for row in self._sample}) > 1
             }
             candidates = [*named, *(coded if named else complete)]
-            self._ask("currency", [at for at in candidates if at not in explained])
+            if unexplained := [at for at in candidates if at not in explained]:
+                self._ask_currency(unexplained)
             self._assign("currency", self._named("currency"))  # Later rows may have values.
+
+    def _ask_currency(self, candidates: list[int]) -> None:
+        """Ask for the currency. Offer the amount's own column first, and no original currency."""
+        own = [at for at, role in self.currencies.amount_roles.items() if role == "amount"]
+        offered = [at for at in (*own, *candidates) if not self.currencies.is_original(at)]
+        self._ask("currency", offered, " For one currency in all rows, pass `--currency =CODE`.")
+        if not offered and "currency" not in self.roles:
+            self._assumed["currency"] = NO_COLUMN
+            self._questions.append(self.original_currency_question(candidates[0]))
+
+    def original_currency_question(self, at: int) -> str:
+        """Return the question about a column that may have the currency before a conversion."""
+        return (
+            f"Column {self.names[at]!r} may have the currency before a conversion. Pass "
+            "`--currency =CODE` with the currency of the booked amounts."
+        )
 
     def _find_status(self) -> int | None:
         named = self.roles.get("status")

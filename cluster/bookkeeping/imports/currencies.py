@@ -1,13 +1,13 @@
 """Finds the currencies that a table states for its amounts, outside its one currency column.
 
 Such a currency never changes how a row is read, so the row's id stays the same. It must agree with
-the currency that is booked. If a column may hold the original currency of a card payment instead,
-a difference causes only a warning.
+the currency that is booked, unless it belongs to the original amount of a converted payment.
 """
 
 from __future__ import annotations
 
 import re
+import shlex
 from itertools import pairwise, product
 from string import digits
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -47,6 +47,8 @@ _MAX_SUMMARY_ROWS: Final = 2
 """An opening and a closing row can have an amount without a currency."""
 _SHOWN_CHARACTERS: Final = 20
 _SHOWN_CODES: Final = 5
+_WORDS: Final = frozenset({"TOP", "ALL"})
+"""The codes that are more likely words in a name such as `TOP UP`."""
 
 
 class StatedCurrency(NamedTuple):
@@ -57,8 +59,9 @@ class StatedCurrency(NamedTuple):
     source: str
     """The place in the file, such as `column 'Debit currency'`."""
     is_certain: bool
-    can_be_ignored: bool = False
-    """Whether `--ignore-columns` can name the source."""
+    """Whether the code can select the row, because it certainly belongs to the booked amount."""
+    answer: str = ""
+    """The option which declares that the source does not apply to the amounts."""
     is_fee: bool = False
     column_number: int | None = None
     """The number of the source, if it is a column of currencies."""
@@ -67,6 +70,8 @@ class StatedCurrency(NamedTuple):
 
     def contradicts(self, booked: str) -> bool:
         """Return whether the amount would be booked in another currency."""
+        if booked not in DECIMALS:  # An asset such as USDC can be stated in its pegged currency.
+            return self.code not in SHARED_SYMBOLS and self.code not in booked
         if self.code in SHARED_SYMBOLS:
             return not re.fullmatch(SHARED_SYMBOLS[self.code], booked)
         return self.code != booked
@@ -77,14 +82,15 @@ class StatedCurrency(NamedTuple):
         text = f"{self.source} gives the currency {codes}"
         if booked is None:
             text += f". Pass `--currency ={self.code}` to open the accounts in that currency"
-            return RowFinding(row, text, is_question=not self.is_fee)
+            return RowFinding(row, text)
         text += f", but the row is read as {booked}. "
-        # An asset such as USDC can be stated in the currency that it is pegged to.
-        is_question = self.is_certain and booked in DECIMALS
-        if not is_question:
-            text += "Check the currency of such rows"
-        elif self.is_fee:
+        if self.is_fee:
             text += "Convert the fees in the file, or omit their rows with `--skip-rows ROWS`"
+        elif not self.is_certain:
+            text += (
+                "Import such amounts into an account in their currency with `--currency =CODE`, or "
+                "omit their rows with `--skip-rows ROWS`"
+            )
         elif self.selecting_columns:
             where = f"--where {self.column_number}="
             option = f"{where}{booked} {where}" if self.column_number else "--skip-rows ROWS"
@@ -98,9 +104,9 @@ class StatedCurrency(NamedTuple):
                 f"them into an account in {self.code} with `--currency ={self.code} --where "
                 f"currency={self.code}`"
             )
-        if self.can_be_ignored:
-            text += f". If the amounts are in {booked}, add the column to `--ignore-columns`"
-        return RowFinding(row, text, is_question)
+        if self.answer:
+            text += f". If the amounts are in {booked}, pass `{self.answer}`"
+        return RowFinding(row, text)
 
 
 class CurrencyColumns:
@@ -123,13 +129,13 @@ class CurrencyColumns:
         self._other_amounts = [
             at for at in range(len(names)) if at not in roles.values() and self._has_amounts(at)
         ]
-        self._is_certain = True
+        self._is_converted = False
         free = [at for at in range(len(names)) if at in unassigned or at == roles.get("currency")]
         self.amount_roles = {
             at: role for at, role in product(free, self._amounts) if self._is_named(at, role)
         }
         """For each column that has the currency of a booked amount, that amount's role."""
-        coded = [at for at in free if not self._cells(at) or self._is_mostly(at, self._reader(at))]
+        coded = [at for at in free if not self._cells(at) or self._is_mostly(at, _code_or_number)]
         self.originals = {
             at: others
             for at in coded
@@ -168,10 +174,22 @@ class CurrencyColumns:
         has_column = any(role != "fee" for role in self.amount_roles.values())
         return has_column or len({unit.code for unit in units if unit}) > 1
 
+    def ignoring(self, at: int) -> str:
+        """Return the option that ignores a column."""
+        name = self._names[at]
+        is_usable = name.isprintable() and "," not in name
+        return f"--ignore-columns {shlex.quote(name) if is_usable else at + 1}"
+
+    def is_original(self, at: int | None) -> bool:
+        """Return whether a column may have the currency of a payment before its conversion."""
+        if at is None or at in self.amount_roles:
+            return False
+        return at in self.originals or _ORIGINAL.search(fold(self._names[at])) is not None
+
     def weigh_balance(self, confirmed: Sequence[list[str]]) -> None:
-        """Only warn if the currencies differ among the rows that one running balance confirms."""
+        """Disregard the columns whose currencies differ among the rows of one running balance."""
         if len({tuple(self.codes(cells)) for cells in confirmed} - {()}) > 1:
-            self._is_certain = False
+            self._is_converted = True
 
     def unknown_mix(self, rows: Sequence[list[str]]) -> tuple[int, list[str]] | None:
         """Return a column of booked currencies that has several values, including unknown text."""
@@ -201,7 +219,9 @@ class CurrencyColumns:
             if code and not any(
                 self._differs(other, cells) for other in self.originals.get(at, ())
             ):
-                yield StatedCurrency(code, self._source(at), is_certain=False, can_be_ignored=True)
+                yield StatedCurrency(
+                    code, self._source(at), is_certain=False, answer=self.ignoring(at)
+                )
 
     def _stated_for(self, role: str, cells: list[str]) -> Iterator[StatedCurrency]:
         amount_at = self._amounts[role]
@@ -217,23 +237,25 @@ class CurrencyColumns:
         unit = self._units[role]
         if unit and not is_code:  # A cell is more specific than the name of its column.
             yield unit._replace(is_fee=True) if is_fee else unit
-        decides = self._is_certain and not (unit and unit.is_certain)
-        for at, amount_role in self.amount_roles.items():
+        decides = not (unit and unit.is_certain)
+        for at, amount_role in () if self._is_converted else self.amount_roles.items():
             if amount_role == role and (text := cells[at].strip(" -")):
                 yield StatedCurrency(
                     _code(text) or text.upper()[:_SHOWN_CHARACTERS],
                     self._source(at),
                     is_certain=decides and currency_code(text) is not None,
-                    can_be_ignored=True,
+                    answer=self.ignoring(at),
                     is_fee=is_fee,
                     column_number=at + 1,
                 )
 
     def _unit(self, at: int) -> StatedCurrency | None:
-        """Return the currency in a column's name. In `TOP UP`, the code is only a word."""
+        """Return the currency in a column's name."""
         unit = split_unit(self._names[at])[1]
         parts = (part for part in _NAME_PART.findall(self._names[at]) if part == part.upper())
-        code = unit or next(filter(None, map(_code, parts)), None)
+        code = unit or next(
+            (code for code in map(_code, parts) if code and code not in _WORDS), None
+        )
         return StatedCurrency(code, self._source(at), is_certain=bool(unit)) if code else None
 
     def _has_amounts(self, at: int) -> bool:
@@ -241,9 +263,6 @@ class CurrencyColumns:
             return False
         role = usual_role(self._names[at])
         return role not in {"fee", "balance"} and self._is_mostly(at, split_amount)
-
-    def _reader(self, at: int) -> Callable[[str], str | None]:
-        return _code_or_number if at in self._named else _code
 
     def _is_named(self, at: int, role: str) -> bool:
         """Return whether a column is named after an amount, as `Debit currency` is."""
@@ -298,7 +317,7 @@ class CurrencyColumns:
     def _covers(self, at: int, role: str) -> bool:
         """Return whether a column has a currency for nearly all amounts of a role."""
         rows = [cells for cells in self._sample if _size(cells[self._amounts[role]])]
-        filled = sum(bool(self._reader(at)(cells[at])) for cells in rows)
+        filled = sum(bool(_code_or_number(cells[at])) for cells in rows)
         return len(rows) - filled <= min(filled, _MAX_SUMMARY_ROWS)
 
     def _is_mostly(self, at: int, test: Callable[[str], object]) -> bool:

@@ -21,10 +21,8 @@ class QuestionError(TableError):
 
 
 class RowFinding(NamedTuple):
-    """A valid row that may be misread."""
+    """A valid row that may be misread. It stops an import."""
 
     row: int
     text: str
     """The cause, and the options that decide the row."""
-    is_question: bool
-    """Whether the finding stops an import. Otherwise it is a warning."""

@@ -53,8 +53,7 @@ _HEAD_ROWS: Final = 1_000
 _FEW_VALUES: Final = 20
 _SHOWN: Final = 8
 _MIN_SERIALS: Final = 3
-_MIN_WHOLE_ROWS: Final = 3
-"""Fewer amounts are often whole by chance."""
+_DIRECTIONS: Final = 2
 _CENTS: Final = 100
 _MAX_PLACEHOLDERS: Final = 2
 _CODE: Final = re.compile(r" *(?:0+[1-9]|.*[^\W\d])")
@@ -106,7 +105,6 @@ class Review:
         self.inferred: dict[str, str] = {}
         """The options that the data implies."""
         self.questions: list[QuestionError] = []
-        self.warnings: list[str] = []
         self.unconfirmed: str | None = None
         """The question about a single row's direction, which the account's balance can answer."""
         self._columns, self._money, self._options = columns, money, options
@@ -173,7 +171,14 @@ class Review:
 
     def _review(self) -> None:
         self._find_balance()
-        if question := RowFilter(self._columns, self._options).question(
+        at = self._columns.roles.get("currency")
+        if (
+            at is not None
+            and not self._options.currency
+            and self._columns.currencies.is_original(at)
+        ):
+            self._ask(self._columns.original_currency_question(at), currency=NO_COLUMN)
+        elif question := RowFilter(self._columns, self._options).question(
             self._all_rows,
             self._currencies(),
             outgoing=[cells for at, cells in enumerate(self._rows) if self._values[at] < 0],
@@ -185,8 +190,7 @@ class Review:
         self._review_sign_values()
         self._review_marks()
         self._review_direction()
-        if self._options.unsigned and not self._options.is_undo:  # An undo needs the old options.
-            self.warnings += self._partial_column_advice()
+        self._review_unsigned()
         self._review_units()
         self._review_status()
         self._review_amounts()
@@ -301,7 +305,7 @@ class Review:
             return
         others = words.keys() - self._money.debit_values
         values = others if others & _DEBIT_MARKS else others - _BLANKS
-        is_unused = len(others) == len(words) and len(values) > 1
+        is_unused = len(others) == len(words) and values - CREDIT_WORDS
         if is_unused or (others & CREDIT_WORDS and others - CREDIT_WORDS and not self._checked):
             unclear = [words[word] for word in sorted(others - CREDIT_WORDS)]
             self._ask(
@@ -309,11 +313,6 @@ class Review:
                 f"are not known to mean money in: {_quoted(unclear)}. List them, skip their rows "
                 "with `--skip-rows`, or pass `--unsigned credit` if they are money in.",
                 unsigned="credit",
-            )
-        elif len(others) == len(words) and (unknown := values - CREDIT_WORDS):
-            self.warnings.append(
-                f"No row has a value of `--debit-values` in column {columns.name('sign')!r}, so "
-                f"{_quoted([words[word] for word in sorted(unknown)])} counts as money in."
             )
 
     def _review_dash(self, words: dict[str, str]) -> None:
@@ -352,10 +351,8 @@ class Review:
                 f"{self._word(at)} --debit-values {shlex.quote(values)}`. Otherwise pass "
                 f"`--sign-column {NO_COLUMN}`."
             )
-            if not self._may_be_label(marks, others, is_credit=is_credit):
-                self._ask(text, sign=str(at + 1), debit_values=values)
-                return
-            self.warnings.append(text)
+            self._ask(text, sign=str(at + 1), debit_values=values)
+            return
 
     def _mark_columns(self, roles: Sequence[str] = _TEXT_ROLES) -> list[int]:
         """Return the columns that could mark the direction, unless a sign column is decided."""
@@ -379,15 +376,6 @@ class Review:
             return False  # Only an explicit sign contradicts the word, and the sign decides.
         return bool(doubted) and set(doubted).isdisjoint(self._checked)
 
-    def _may_be_label(self, marks: set[str], others: set[str], *, is_credit: bool) -> bool:
-        """Return whether the marks can be categories or codes, given the column's other values."""
-        if marks <= _CLEAR_MARKS:
-            return False
-        if not others or is_credit != (self._options.unsigned == "debit"):
-            return True
-        is_word = is_credit and any(len(mark) > len("IN") for mark in marks)
-        return not (others <= _BLANKS or is_word)
-
     def _review_direction(self) -> None:
         columns, options = self._columns, self._options
         if not columns.is_statement or options.unsigned or self.questions:
@@ -407,23 +395,47 @@ class Review:
             f"{finding}, so the direction is unclear. Pass `--unsigned credit` if positive amounts "
             "are money in, or `--unsigned debit` if they are money out, as on a card statement."
         )
-        for at in candidates[:2]:
-            text += (
-                f" If column {columns.names[at]!r} ({_quoted(self._distinct(at))}) gives the "
-                f"direction, pass `--sign-column {self._word(at)}` and list the values for money "
-                "out in `--debit-values A,B`."
-            )
-        text = " ".join([text, *self._partial_column_advice()])
+        text = " ".join(
+            [text, *map(self._label_advice, candidates[:2]), *self._partial_column_advice()]
+        )
         if "balance" in columns.roles and len(self._rows) == 1:
             self.unconfirmed = text
         else:
             self._ask(text, unsigned="credit")
 
+    def _review_unsigned(self) -> None:
+        """Ask if a column may give the direction that `--unsigned` gives to all amounts."""
+        unsigned = self._options.unsigned
+        if not unsigned or self.questions or (unsigned == "credit" and min(self._values) < 0):
+            return
+        texts = self._partial_column_advice()
+        is_one_sided = len({self._values[row] > 0 for row in self._payments}) == 1
+        if (
+            is_one_sided
+            and self._mark_columns()
+            and not (self._checked or self._money.marks_credits)
+        ):
+            texts += (
+                f"All amounts have the same direction. {self._label_advice(at)} Otherwise pass "
+                f"`--sign-column {NO_COLUMN}`."
+                for at in self._direction_columns()[:1]
+                if len(self._distinct(at)) == _DIRECTIONS < len(self._payments)
+            )
+        if texts:
+            self._ask(" ".join(texts), sign=NO_COLUMN)
+
+    def _label_advice(self, at: int) -> str:
+        return (
+            f"If column {self._columns.names[at]!r} ({_quoted(self._distinct(at))}) gives the "
+            f"direction, pass `--sign-column {self._word(at)}` and list the values for money out "
+            "in `--debit-values A,B`."
+        )
+
     def _partial_column_advice(self) -> list[str]:
         """Describe each column that marks only some unsigned amounts, the fewest marks first.
 
         Such a column gives the direction or holds notes. The data cannot show which, so the column
-        never changes the reading and never raises a question of its own.
+        never changes the reading.
         """
         if self._money.marks_credits:
             return []
@@ -497,16 +509,12 @@ class Review:
         decimals = max(DECIMALS.get(one or "EUR") or 0 for one in currencies)
         if largest < _CENTS or not decimals:
             return
-        text = (
+        self._ask(
             "No amount has decimals, so the amounts may be in minor units, such as cents. Pass "
             f"`--units minor` to read {largest:f} as {EXACT.scaleb(largest, -decimals):f}, or "
-            "`--units major` to read it as written."
+            "`--units major` to read it as written.",
+            units="major",
         )
-        is_long = self._columns.is_statement and len(self._rows) >= _MIN_WHOLE_ROWS
-        if is_long and None not in currencies:
-            self._ask(text, units="major")
-        else:
-            self.warnings.append(text)
 
     def _review_status(self) -> None:
         columns, options, at = self._columns, self._options, self._columns.status_at
@@ -659,20 +667,6 @@ class Review:
                 "Replace them with codes such as USD, omit the foreign rows with `--skip-rows "
                 "ROWS`, or add the column to `--ignore-columns` if they are the same currency."
             )
-        is_selected = any(text.startswith("currency=") for text in self._options.where or ())
-        if is_selected and columns.currencies.is_per_amount and "currency" in columns.constants:
-            rows = zip(self._rows, self._values, strict=True)
-            if not all(columns.currencies.codes(cells) for cells, value in rows if value):
-                self.warnings.append(
-                    "Some rows state no currency code, so they are read as "
-                    f"{columns.constants['currency']}. Omit any foreign rows with `--skip-rows`."
-                )
-        at = columns.roles.get("currency")
-        if self._options.currency is None and at in columns.currencies.originals:
-            self.warnings.append(
-                f"The amounts are read in the currency of column {columns.name('currency')!r}, "
-                "which may be the currency before a conversion. If so, pass `--currency =CODE`."
-            )
 
     def _review_currency(self) -> None:
         columns = self._columns
@@ -693,7 +687,10 @@ class Review:
             if columns.usual[at] == "currency"
             or (self._is_mostly(at, currency_code) and len(self._cells(at)) == len(self._rows))
         }
-        for at in {*columns.currencies.amount_roles, *columns.currencies.originals}:
+        for at in {
+            *columns.currencies.amount_roles,
+            *filter(columns.currencies.is_original, found),
+        }:
             if found.get(at) != {code}:  # The second pass compares each amount with its own column.
                 found.pop(at, None)
         for at, codes in found.items() if {code} not in found.values() else ():

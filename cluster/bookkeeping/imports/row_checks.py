@@ -32,7 +32,7 @@ _MAX_EXCHANGES: Final = 20
 class RowChecks:
     """The checks of one reading of a table. Rows are added in file order."""
 
-    def __init__(self, columns: Columns, money: MoneyColumns, header_row: int) -> None:
+    def __init__(self, columns: Columns, money: MoneyColumns) -> None:
         self._columns = columns
         self._money = money
         parties = {columns.roles.get("user"), columns.roles.get("kind")}
@@ -41,19 +41,28 @@ class RowChecks:
             for at in range(len(columns.names))
             if at == columns.roles.get("memo") or not (at in parties or columns.is_constant(at))
         ]
-        self._balance_rows = BalanceRows(header_row)
+        self._balance_rows = BalanceRows()
         self._exchanges: list[RowFinding] = []
+        self._uncoded: list[int] = []
+        """The rows that `--where currency=CODE` selects, although they state no currency."""
+        self._has_coded = False
         self._stated: dict[tuple[str, str | None, StatedCurrency], int] = {}
         """The first row with each account, currency as read, and stated currency."""
         self._headings: list[StatedCurrency] = []
         """The currencies that a title or the name of the balance column gives to all rows."""
         if unit := split_unit(name := columns.name("balance"))[1]:
-            self._headings.append(StatedCurrency(unit, f"column {name!r}", is_certain=False))
+            answer = columns.currencies.ignoring(columns.roles["balance"])
+            self._headings.append(
+                StatedCurrency(unit, f"column {name!r}", is_certain=False, answer=answer)
+            )
 
     def add_title(self, row: int, cells: list[str]) -> None:
         """Add a row above the header."""
         if code := title_currency(cells):
-            self._headings.append(StatedCurrency(code, f"row {row}", is_certain=False))
+            answer = f"--skip-rows {row}"
+            self._headings.append(
+                StatedCurrency(code, f"row {row}", is_certain=False, answer=answer)
+            )
 
     def add_balance(self, row: int, cells: list[str], currency: str | None) -> None:
         """Add a skipped row that may state a balance in `currency`."""
@@ -90,13 +99,20 @@ class RowChecks:
                 f"currency, or pass `--skip-rows {row}`"
             )
             if len(self._exchanges) < _MAX_EXCHANGES:
-                self._exchanges.append(RowFinding(row, text, is_question=True))
+                self._exchanges.append(RowFinding(row, text))
             return
         if "currency" not in columns.roles and not any(found.is_certain for found in stated):
             stated += self._headings
         for found in stated:
             if currency is None or found.contradicts(currency):
                 self._stated.setdefault((account, currency, found), row)
+
+    def add_selected(self, row: int, cells: list[str], *, is_kept: bool) -> None:
+        """Add a valid row that `--currency =CODE --where currency=CODE` selects."""
+        if self._columns.currencies.codes(cells):
+            self._has_coded = True
+        elif not is_kept:
+            self._uncoded.append(row)
 
     def balance_findings(self, period: Period | None, direction: int) -> list[RowFinding]:
         """Return the rows that may be balances. See `BalanceRows.findings` for the arguments."""
@@ -105,7 +121,15 @@ class RowChecks:
     def currency_findings(self) -> list[RowFinding]:
         """Return the contradictions in the rows that are read with a currency."""
         rows = {key: row for key, row in self._stated.items() if key[1]}
-        return [*self._exchanges, *_contradictions(rows, lambda _: None)]
+        findings = [*self._exchanges, *_contradictions(rows, lambda _: None)]
+        if self._has_coded and self._uncoded:
+            listed = ",".join(map(str, self._uncoded))
+            text = (
+                f"the row states no currency, unlike other selected rows. Pass `--skip-rows "
+                f"{listed}`, or `--keep-rows {listed}` if these rows are in the selected currency"
+            )
+            findings.append(RowFinding(self._uncoded[0], text))
+        return findings
 
     def account_findings(self, currency_of: Callable[[str], str | None]) -> list[RowFinding]:
         """Return the contradictions in the rows that are booked in their account's currency."""
@@ -129,7 +153,7 @@ def _contradictions(
     groups: dict[tuple[str, bool, str | None], dict[StatedCurrency, int]] = {}
     for (account, currency, stated), row in rows.items():
         booked = currency or currency_of(account)
-        if stated.contradicts(booked) if booked else stated.is_certain:
+        if stated.contradicts(booked) if booked else stated.is_certain and not stated.is_fee:
             key = stated.source, stated.is_certain, booked
             groups.setdefault(key, {}).setdefault(stated, row)
     findings = []

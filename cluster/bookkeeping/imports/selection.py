@@ -48,10 +48,25 @@ class RowFilter:
             if name == "currency" and self._selects_by_amount(at):
                 self._currency_keys.add(at)
             self._wanted.setdefault(at, set()).add(_comparable(value))
+        self.assumes_currency = bool(self._currency_keys) and "currency" in columns.constants
+        """Whether a row that states no currency is selected, and read in the selected currency."""
 
     def rejected_values(self, cells: list[str]) -> list[str]:
         """Return the values of a row that fail their conditions."""
-        rejected = []
+        return list(self._rejections(cells).values())
+
+    def omits_own_currency(self, cells: list[str]) -> bool:
+        """Return whether a rejected row fails only conditions that its amount's currency meets."""
+        stated = self._columns.currencies.stated(cells)
+        codes = {
+            found.code
+            for found in stated
+            if found.is_certain and not (found.is_fee or found.column_number)
+        }
+        return all(codes & self._wanted[at] for at in self._rejections(cells))
+
+    def _rejections(self, cells: list[str]) -> dict[int | None, str]:
+        rejected = {}
         for at, wanted in self._wanted.items():
             codes = self._columns.currencies.codes(cells) if at in self._currency_keys else []
             value = self._value(at, cells)
@@ -60,7 +75,7 @@ class RowFilter:
                 # The amount may be converted. The row checks stop the import at such a row.
                 values += [cells[other] for other in self._columns.currencies.billing_columns]
             if wanted.isdisjoint(map(_comparable, values)):
-                rejected.append(values[0])
+                rejected[at] = values[0]
         return rejected
 
     def question(

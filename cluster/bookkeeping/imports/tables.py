@@ -23,7 +23,12 @@ from bitnexus.cluster.bookkeeping.imports.balances import BalanceCheck, Period
 from bitnexus.cluster.bookkeeping.imports.columns import Columns
 from bitnexus.cluster.bookkeeping.imports.dates import DateColumn, split_date
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
-from bitnexus.cluster.bookkeeping.imports.errors import CellError, QuestionError, TableError
+from bitnexus.cluster.bookkeeping.imports.errors import (
+    CellError,
+    QuestionError,
+    RowFinding,
+    TableError,
+)
 from bitnexus.cluster.bookkeeping.imports.header import (
     find_header,
     resembles_header,
@@ -138,7 +143,7 @@ class Table:
         self.redated: set[int] = set()
         """The rows that version 0.4 read with another date."""
         self.warnings: list[str] = []
-        """Set by `read`."""
+        """The findings that do not stop `submit --file`. Set by `read`."""
         self.periods: list[Period] = []
         """The possible opening and closing balances, the likeliest first. Set by `read`."""
         self.direction = 0
@@ -146,8 +151,9 @@ class Table:
         self.totals = Totals()
         """Set by `read`."""
         self._rows = rows
-        self._skip = _row_ranges("--skip-rows", options.skip_rows)
-        self._keep = _row_ranges("--keep-rows", options.keep_rows)
+        self._skip = row_ranges("--skip-rows", options.skip_rows)
+        self._keep = row_ranges("--keep-rows", options.keep_rows)
+        self._declared = self._keep
         head = [row for row in _sample(rows()) if not _contains(self._skip, row[0])]
         self.header = find_header(head, options)
         self._width = used_width(self.header.cells) or len(self.header.cells)
@@ -157,9 +163,10 @@ class Table:
         """The questions that do not stop `submit --file`."""
         self.unconfirmed: str | None = None
         """See `Review.unconfirmed`."""
-        self._review_warnings: list[str] = []
         self._is_balance_guessed = False
         self._review()
+        self.ignored_keys = {key for at, key in self._keys.items() if at in self.columns.ignored}
+        """The payload keys of the columns in `--ignore-columns`."""
 
     @property
     def is_dated(self) -> bool:
@@ -175,6 +182,10 @@ class Table:
     def mark(self) -> DecimalMark | None:
         """The decimal mark of the amounts, if it is known."""
         return self._money.mark
+
+    def is_declared(self, row: int) -> bool:
+        """Return whether the user's `--keep-rows` declares a row a new transaction."""
+        return _contains(self._declared, row)
 
     def body(self) -> Iterator[Row]:
         """Yield the rows below the header that are not blank."""
@@ -229,7 +240,7 @@ class Table:
         Raises:
             TableError: a value is ambiguous without another option.
         """
-        self._row_checks = RowChecks(self.columns, self._money, self.header.row)
+        self._row_checks = RowChecks(self.columns, self._money)
         yield from self._preamble()
         # A user column can name the account, or the counterparty of a single account.
         stated = self._stated_balances()
@@ -274,36 +285,46 @@ class Table:
                 invalid.add(fault.line)
                 yield fault
 
-    def check_currencies(self, currency_of: Callable[[str], str | None]) -> list[str]:
-        """Compare the currencies that `read` found with the accounts, and return the warnings.
+    def check_currencies(self, currency_of: Callable[[str], str | None]) -> None:
+        """Compare the currencies that `read` found with the accounts.
 
         Raises:
             TableError: a row would be booked in its account's currency, but states another.
         """
-        findings = self._row_checks.account_findings(currency_of)
-        if question := next((found for found in findings if found.is_question), None):
-            raise TableError(f"row {question.row}: {question.text}.")
-        return [f"row {found.row}: {found.text}." for found in findings]
+        for found in self._row_checks.account_findings(currency_of):
+            raise TableError(f"row {found.row}: {found.text}.")
 
     def _questions(self) -> Iterator[Fault]:
-        """Yield the findings that stop an import, and add the others to the warnings."""
-        if self.options.is_undo:  # An undo must read the rows as an earlier version recorded them.
-            return
-        period = self.periods[0] if self.periods and self.is_confirmed else None
-        findings = self._row_checks.balance_findings(period, self.direction)
-        for found in [*findings, *self._row_checks.currency_findings()]:
-            if found.is_question and self.options.moves_money and not self._is_own_format:
+        """Yield the findings that stop an import. For `submit --file`, they are warnings."""
+        # An undo must read the rows as an earlier version recorded them.
+        for found in () if self.options.is_undo or self._is_own_format else self._findings():
+            if self.options.moves_money:
                 yield Fault(found.row, found.text)
             else:
                 self.warnings.append(f"row {found.row}: {found.text}.")
+
+    def _findings(self) -> Iterator[RowFinding]:
+        period = self.periods[0] if self.periods and self.is_confirmed else None
+        yield from self._row_checks.balance_findings(period, self.direction)
+        yield from self._row_checks.currency_findings()
+        if self._converted:
+            rows = ",".join(map(str, self._converted))
+            yield RowFinding(
+                self._converted[0],
+                "`--where` omits the row, although its amount is in the selected currency. If the "
+                "amount is converted, list that column in `--ignore-columns` instead of `--where`. "
+                f"Otherwise pass `--skip-rows {rows}`",
+            )
 
     def _note_record(self, record: Record, cells: list[str]) -> None:
         if record.amount is None:
             return
         self._row_checks.add_currency(record.row, cells, record.user, record.amount.currency)
+        is_kept = _contains(self._keep, record.row)
+        if self._filter.assumes_currency and record.amount.value:
+            self._row_checks.add_selected(record.row, cells, is_kept=is_kept)
         if "user" in self.columns.constants:
             net = EXACT.subtract(record.amount.value, record.fee)
-            is_kept = _contains(self._keep, record.row)
             self._row_checks.add_amount(record.row, cells, record.day, net, is_kept=is_kept)
 
     def _note_skipped(self, row: int, cells: list[str], reason: str) -> None:
@@ -341,7 +362,6 @@ class Table:
         else:
             self._apply_to_records(review.inferred)
         questions, self.unconfirmed = review.questions, review.unconfirmed
-        self._review_warnings = review.warnings
         if not evidence.rows and {_TEXT_ROW, _UNKNOWN_STATUS} & set(self._reasons.values()):
             row, reason = min(self._reasons.items())
             advice = "Check `--header-row`, `--date`, `--amount` and `--settled-values`"
@@ -381,6 +401,8 @@ class Table:
         self._labels: dict[int, str] = {}
         """The labels of the rows that are not skipped but may be summaries."""
         self._balance_rows: list[Row] = []
+        self._converted: list[int] = []
+        """The rows that `--where` omits, although they are in the selected currency."""
         evidence = Evidence(len(self.columns.names))
         for row, cells in self.body():
             padded = self._padded(cells)
@@ -389,6 +411,8 @@ class Table:
                 self._reasons[row] = reason
                 if reason == _BALANCE_ROW:
                     self._balance_rows.append((row, padded))
+                elif reason == NOT_SELECTED and self._is_converted(row, padded, labels):
+                    self._converted.append(row)
                 continue
             if labels:
                 self._labels[row] = next(iter(labels.values()))
@@ -404,6 +428,11 @@ class Table:
         self._money.check_conventions()
         self._dates.check_conversion()
         return evidence
+
+    def _is_converted(self, row: int, cells: list[str], labels: dict[str, str]) -> bool:
+        return self._filter.omits_own_currency(cells) and not self._content_reason(
+            row, cells, labels
+        )
 
     def _is_summary(self, row: int, cells: list[str]) -> bool:
         """Return whether a row that is not skipped lacks a date, or has the label of a summary."""
@@ -427,8 +456,8 @@ class Table:
 
     def _final_checks(self, by_currency: BalanceCheck, by_user: BalanceCheck) -> Iterator[Fault]:
         columns = self.columns
-        self.warnings = list(self._review_warnings)
-        if self._money.shared_symbols and "currency" not in columns.roles | columns.constants:
+        has_currency = self.options.moves_money or "currency" in columns.roles | columns.constants
+        if self._money.shared_symbols and not has_currency:
             symbol = min(self._money.shared_symbols)
             example = SHARED_SYMBOLS[symbol].partition("|")[0]
             self.warnings.append(
@@ -471,7 +500,8 @@ class Table:
                 detail = f"this may be a transaction, but the header is in row {self.header.row}"
                 yield Fault(row, f"{detail}. Pass `--skip-rows {row}` or `--header-row N`")
             elif used_width(cells):
-                self._row_checks.add_title(row, cells)
+                if not _contains(self._skip, row):
+                    self._row_checks.add_title(row, cells)
                 self._note_skipped(row, self._padded(cells), _TEXT_ROW)
                 yield Skipped(row, _with_text("above the table", cells))
 
@@ -701,7 +731,8 @@ def _sample(rows: Iterator[Row]) -> Iterator[Row]:
             return
 
 
-def _row_ranges(flag: str, text: str | None) -> list[range]:
+def row_ranges(flag: str, text: str | None) -> list[range]:
+    """Parse the value of `--skip-rows` or `--keep-rows`. Raises TableError."""
     ranges = []
     for part in [] if text is None else text.split(","):
         if part.strip() == HIDDEN:

@@ -147,10 +147,11 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
 def staged_record(table: Table, record: Record, fee_account: str | None = None) -> Record:
     """Replace a record's payload with the fields of a `Row`.
 
-    The other columns become metadata. The balance is omitted, because both parties can read it.
+    The other columns become metadata. The balance and the ignored columns are omitted, because
+    both parties can read metadata.
     """
     payload, columns = record.payload, table.columns
-    omitted = {*ROLE_KEYS, *map(columns.name, (*_SHOWN_ROLES, "balance"))}
+    omitted = {*ROLE_KEYS, *table.ignored_keys, *map(columns.name, (*_SHOWN_ROLES, "balance"))}
     metadata = {name: cell for name, cell in payload.items() if cell and name not in omitted}
     fields = {name: payload[name] for name in ROLE_KEYS if payload.get(name)}
     texts = (record.cells[at].strip() for at in columns.fallback_memos)

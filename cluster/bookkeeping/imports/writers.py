@@ -1,7 +1,7 @@
 """Finds the entries of an account that were imported from another account's statement.
 
 A transfer between two own accounts appears in both statements, often on different days. Only
-`STATEMENT_KEY` proves which statement an import read, so only that key may stop or omit a row.
+`STATEMENT_KEY` proves which statement an import read, so only that key may omit a row.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING
 
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.lookups import for_each
@@ -21,29 +21,13 @@ from bitnexus.cluster.bookkeeping.reconcile.references import References
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping
+    from collections.abc import Collection, Iterable, Iterator, Mapping
 
     from bitnexus.cluster.bookkeeping.imports.matching import Match as KnownRow
     from bitnexus.cluster.bookkeeping.imports.transfers import Row
     from bitnexus.cluster.bookkeeping.reconcile.items import Item
     from bitnexus.cluster.bookkeeping.reconcile.matcher import Match
     from bitnexus.node.client.ledger import LedgerClient
-
-DUPLICATE_ADVICE: Final = (
-    ". Another writer appears to record these payments. Compare the file with `bitnexus "
-    "reconcile`, whose `--bank-only` saves the missing rows, or pass `--similar record` if all "
-    "rows are new."
-)
-
-
-class Duplicates(NamedTuple):
-    """The rows that match entries of another writer."""
-
-    is_likely: bool
-    """False if at most one amount matches, which can be chance."""
-    rows: list[Fault]
-    unproven: list[Fault]
-    """The rows that match an import which may have been a list, and so may only cause a warning."""
 
 
 async def find_duplicates(
@@ -52,7 +36,7 @@ async def find_duplicates(
     rows: Iterable[Row],
     days: Collection[str],
     known: Mapping[int, KnownRow],
-) -> Duplicates:
+) -> list[Fault]:
     """Match the rows that are not `known` with both signs. `days` has the dates of all rows."""
     window = Window(day_of(min(days)), day_of(max(days)), DEFAULT_DAYS)
     books = await read_books(ledger, account, window)
@@ -79,40 +63,25 @@ async def find_duplicates(
         if await other_imports.include(transfer):
             suspected.add(entry.transfer)
 
-    results = []
-    unproven: list[Fault] = []
+    found_rows: dict[int, str] = {}
     for sign in (1, -1):
         matches = match(lines, books.with_sign(sign).entries, references, window.days)
         await for_each((one for found in matches for one in found.entries), check_writer)
         matched = {one.transfer for found in matches for one in found.entries}
-        results.append(_duplicates(matches, matched - imported, references))
-        if sign == 1:
-            unproven = _duplicates(matches, suspected, references).rows
-    return max(results, key=lambda one: (one.is_likely, len(one.rows)))._replace(unproven=unproven)
+        others = (matched - imported) | (suspected if sign == 1 else set())
+        found_rows = dict(_duplicates(matches, others)) | found_rows
+    return [Fault(*pair) for pair in sorted(found_rows.items())]
 
 
-async def can_be_chance(ledger: LedgerClient, row: Row, near: KnownRow) -> bool:
-    """Return whether a similar transfer is from another writer and shares no text with the row."""
-    transfer = await ledger.get_transfer(uuid_text(near.identifier or b""))
-    shared = {row.memo, row.reference} & {transfer.memo, transfer.reference}
-    return not (mark_of(transfer) or any(shared))
-
-
-def _duplicates(matches: list[Match], transfers: set[str], references: References) -> Duplicates:
-    """Return the rows that match one of the given transfers."""
-    rows, has_reference = [], False
+def _duplicates(matches: list[Match], transfers: set[str]) -> Iterator[Fault]:
+    """Yield the rows that match one of the given transfers."""
     for found in matches:
         entries = (one for one in found.entries if one.transfer in transfers)
         for line, entry in zip(found.lines, entries, strict=False):
             # With the same reference, a similar amount is the same payment less a fee.
-            if found.outcome == "matched" or 2 * abs(line.amount - entry.amount) < abs(
-                entry.amount
-            ):
-                has_reference |= (
-                    found.basis == "reference" and references.mentions[line].is_distinctive
+            is_similar = 2 * abs(line.amount - entry.amount) < abs(entry.amount)
+            if found.outcome == "matched" or is_similar:
+                day = date_of(entry.day)
+                yield Fault(
+                    line.row, f"matches transfer {entry.transfer} of {day} by {found.basis}"
                 )
-                detail = (
-                    f"matches transfer {entry.transfer} of {date_of(entry.day)} by {found.basis}"
-                )
-                rows.append(Fault(line.row, detail))
-    return Duplicates(has_reference or len(rows) > 1, rows, [])

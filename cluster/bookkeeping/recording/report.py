@@ -153,7 +153,11 @@ class ImportReport:
                 print_line(f"{name}: {value}")
 
 
-def unchecked(count: int, error: CommandError | None) -> str:
+def lists_rows(error: CommandError | None) -> bool:
+    """Return whether a dry run prints its rows as JSON. They do not need a reachable node."""
+    return error is None or error.exit_code is ExitCode.UNREACHABLE
+
+
+def unchecked(count: int) -> str:
     """Return the counts of a preview that could not be compared with the ledger."""
-    cause = " (no node is reachable)" if error is None else ""
-    return f"{counted(count, 'transaction')}, not compared with the ledger{cause}"
+    return f"{counted(count, 'transaction')}, not compared with the ledger"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from functools import partial
 from itertools import islice
@@ -19,7 +20,12 @@ from bitnexus.cluster.bookkeeping.imports.matching import (
 )
 from bitnexus.cluster.bookkeeping.imports.preview import Preview
 from bitnexus.cluster.bookkeeping.imports.staging import StagedRow, Staging
-from bitnexus.cluster.bookkeeping.recording.report import SHOWN_FAULTS, ImportReport, unchecked
+from bitnexus.cluster.bookkeeping.recording.report import (
+    SHOWN_FAULTS,
+    ImportReport,
+    lists_rows,
+    unchecked,
+)
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import (
     counted,
@@ -93,12 +99,10 @@ class TableImport:
                 "A row that was edited after an earlier import counts as new."
             )
 
-    def preview(self, *, is_reachable: bool, error: CommandError | None) -> None:
+    def preview(self, error: CommandError | None) -> None:
         """Show what the import would record after `compare`, and raise the error of that step."""
         if self._report.as_json:
-            if not is_reachable:
-                warn("no node is reachable, so the output can include rows that are recorded")
-            for entry in self._new_entries() if error is None else ():
+            for entry in self._new_entries() if lists_rows(error) else ():
                 write_json(self._document(entry))
         else:
             preview = Preview("row")
@@ -179,7 +183,7 @@ class TableImport:
         matches = self.matches
         counts = f"{self.new_count:,} new, {len(matches.known):,} known"
         if not self._is_compared:
-            counts = unchecked(self.new_count, error)
+            counts = unchecked(self.new_count)
         elif error is not None:
             undecided = len(matches.similar) + len(matches.conflicts)
             counts = counts.replace(" new", f" new ({undecided:,} possibly recorded)")
@@ -215,12 +219,17 @@ class TableImport:
         request, matches = self._request, self.matches
         is_undated = not self._table.is_dated and self._table.options.id_from is None
         weak = sorted(row for row, match in matches.similar.items() if match.is_weak)
+        for row in filter(self._table.is_declared, weak):
+            del matches.similar[row]
+        weak = [row for row in weak if row in matches.similar]
+        if weak and not (request.similar == "record" or request.again):
+            faults = [
+                Fault(row, f"has the id of {_recorded_as(matches.similar[row])}") for row in weak
+            ]
+            advice = f". The bank has changed an entry, or reused its id. {self._row_advice(weak)}"
+            self._refuse_pairs(faults, ExitCode.ALREADY_THERE, advice)
         if request.similar == "skip" or (is_undated and request.rest and not matches.conflicts):
             doubtful = matches.similar | matches.conflicts
-            for row in weak:
-                warn(
-                    f"row {row} counts as new, but has the id of {_recorded_as(doubtful.pop(row))}"
-                )
             notes = [(row, _recorded_as(doubtful[row])) for row in sorted(doubtful)]
             self._report.note_rows([] if is_undated else notes, "treating as known:")
             if doubtful and request.similar == "skip":
@@ -244,12 +253,6 @@ class TableImport:
             advice = (
                 f". Pass `{skip}` if they are the same transactions, or `{record}` if they are new."
             )
-            if weak:
-                rows = ",".join(map(str, weak))
-                advice += (
-                    " Both options record a row that has another text and another date or amount. "
-                    f"If the bank has only changed those entries, also pass `--skip-rows {rows}`."
-                )
             if getattr(self._table.options, "account", None) and not is_undated:
                 advice += " To compare the file with the account, use `bitnexus reconcile`."
             if matches.is_unsplit:
@@ -259,6 +262,15 @@ class TableImport:
                 )
             refuse = self._report.refuse if is_undated else self._refuse_pairs
             refuse(faults, ExitCode.ALREADY_THERE, advice)
+
+    def _row_advice(self, rows: list[int]) -> str:
+        """Return the options that record or omit the rows that may be recorded already."""
+        listed = ",".join(map(str, rows))
+        # The option replaces the value in a mapping file, so the advice repeats the given rows.
+        skipped = shlex.quote(",".join(filter(None, [self._table.options.skip_rows, listed])))
+        if self._table.periods:  # The file's balances include the omitted rows.
+            skipped += " --balance none"
+        return f"`--keep-rows {listed}` records these rows, and `--skip-rows {skipped}` omits them."
 
     def _report_omitted(self, rows: Container[int]) -> None:
         """Print the number and the sum of the rows that `--similar skip` omits."""

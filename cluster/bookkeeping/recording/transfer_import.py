@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections import deque
 from contextlib import suppress
 from decimal import Decimal
@@ -13,7 +12,6 @@ from uuid import UUID
 
 import msgspec
 
-from bitnexus.cluster.bookkeeping.far_dates import far_date_text
 from bitnexus.cluster.bookkeeping.imports.accounts import NO_CURRENCY, ImportAccounts
 from bitnexus.cluster.bookkeeping.imports.balances import exact_sum
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
@@ -24,7 +22,6 @@ from bitnexus.cluster.bookkeeping.imports.kept_ids import IdColumn, may_use_id
 from bitnexus.cluster.bookkeeping.imports.lookups import Rights, read_rights
 from bitnexus.cluster.bookkeeping.imports.matching import Match, Matches, last_copy
 from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, TransferOptions
-from bitnexus.cluster.bookkeeping.imports.preview import Preview
 from bitnexus.cluster.bookkeeping.imports.reconciliation import History, Plan, Reconciliation
 from bitnexus.cluster.bookkeeping.imports.tables import BOOKING_COLUMNS, Record, Skipped, Table
 from bitnexus.cluster.bookkeeping.imports.totals import Totals
@@ -39,21 +36,16 @@ from bitnexus.cluster.bookkeeping.imports.transfers import (
     staged_record,
 )
 from bitnexus.cluster.bookkeeping.imports.undo import Imported, import_mark
-from bitnexus.cluster.bookkeeping.reconcile.duplicates import (
-    DUPLICATE_ADVICE,
-    can_be_chance,
-    find_duplicates,
-)
+from bitnexus.cluster.bookkeeping.reconcile.duplicates import find_duplicates
 from bitnexus.cluster.bookkeeping.recording.report import ImportReport, Summary, reading
 from bitnexus.cluster.bookkeeping.recording.table_import import ImportOptions, TableImport
 from bitnexus.cluster.errors import CommandError, ExitCode
-from bitnexus.cluster.output import counted, print_line, progress_bar, warn, write_json
+from bitnexus.cluster.output import counted, print_line, progress_bar, write_json
 from bitnexus.consensus.currencies import DECIMALS
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.protocol.input.account_requests import NewTransfer, encode_transfer
-from bitnexus.node.protocol.input.identifiers import id_to_bytes
 from bitnexus.node.protocol.input.operations import open_operation
 from bitnexus.node.protocol.shapes import NewTransaction
 
@@ -65,7 +57,6 @@ if TYPE_CHECKING:
     from bitnexus.node.protocol.account_types import Transfer
 
 _SHOWN_ACCOUNTS: Final = 10
-_SHOWN_ROWS: Final = 3
 
 
 class TransferImportOptions(ImportOptions, Protocol):
@@ -74,7 +65,7 @@ class TransferImportOptions(ImportOptions, Protocol):
     @property
     def dry_run(self) -> bool: ...
     @property
-    def floor(self) -> str: ...
+    def floor(self) -> str | None: ...
     @property
     def keep_ids(self) -> bool: ...
     @property
@@ -146,8 +137,6 @@ class TransferImport(TableImport):
 
     async def compare(self, ledger: LedgerClient) -> None:
         """Check the rows against the accounts and their entries. Raises CommandError."""
-        if far := far_date_text(max(self._days, default=None), allows_past=True):
-            self._report.note(far)
         rights = await read_rights(ledger)
         self._check_rights(rights, self._rows())
         existing = await self._check_accounts(ledger, rights)
@@ -163,44 +152,35 @@ class TransferImport(TableImport):
         )
         await self._choose_copy(ledger, matches)
         self.matches, self._is_compared = matches, True
-        is_chance = False
         if self._statement_of in existing and self._days and self.new_count:
-            is_chance = await self._check_duplicates(ledger, self._statement_of)
-        if not is_chance:
-            self._resolve()
+            await self._check_duplicates(ledger, self._statement_of)
+        self._resolve()
         for line in list(self.declined):
             if matches.known.get(line, DECLINED) != DECLINED:
                 del self.declined[line]  # a similar transfer stands in for it
             elif self._wanted.retry_declined:
                 matches.known.pop(line, None)
-        try:
-            await self._reconcile(ledger, posted, is_readable=self._statement_of in existing)
-        except CommandError:
-            if is_chance:  # The similar row is the likely cause of a wrong balance.
-                self._resolve()
-            raise
-        if self._ids.name:
-            self._warn_of_replaced_ids()
+        await self._reconcile(ledger, posted, is_readable=self._statement_of in existing)
+        self._check_ids_are_kept()
         for name in self._accounts.missing if self._wanted.dry_run else ():
-            self._report.note(f"would open {name} in {self._accounts.currencies[name]}")
+            self._report.note(f"would open {self._new_account_text(name)}")
 
-    def show_if_unconfirmed(self) -> None:
-        """Print the first new rows if no independent figure confirms how the file was read."""
-        if self._is_confirmed or not self.new_count:
-            return
-        preview = Preview("row")
-        for entry in islice(self._new_entries(), _SHOWN_ROWS):
-            preview.add(entry.line, self._sample(entry))
-        self._report.note("no balance confirms the amounts, so check the first rows:")
-        for line in preview.sample():
-            self._report.note(line)
+    async def rehearse(self, ledger: LedgerClient) -> None:
+        """Run `compare`, and send one row as a dry run, so that the node checks its format."""
+        await self.compare(ledger)
+        for entry in islice(self._new_entries(), 1):
+            row = Row.of(entry)
+            currency = row.currency or self._accounts.currency_of(row)
+            postings = [(name, amount, currency) for name, amount in row.changes.items()]
+            async with ledger.atomic(dry_run=True) as operations:
+                operations.transfer(postings=postings, date=row.date)
 
     async def record(self, ledger: LedgerClient, *, signatures: int) -> None:
         """Open the missing accounts, and record the new rows, one ordered batch at a time."""
         for name in self._accounts.missing:
             currency = self._accounts.currencies[name]
             await ledger.open_account(name, currency=currency, floor=self._floor)
-            self._report.note(f"opened {name} in {currency}")
+            self._report.note(f"opened {self._new_account_text(name)}")
         if self._plan is not None and self._history is not None:
             for row in self._plan.before:
                 await self._recorder.record_opening(ledger, row, self._history.version)
@@ -288,7 +268,12 @@ class TransferImport(TableImport):
 
     @property
     def _floor(self) -> str | None:
-        return None if self._wanted.floor.lower() == "none" else self._wanted.floor
+        floor = self._wanted.floor
+        return None if floor is None or floor.lower() == "none" else floor
+
+    def _new_account_text(self, name: str) -> str:
+        floor = "without a floor" if self._floor is None else f"with the floor {self._floor}"
+        return f"{name} in {self._accounts.currencies[name]} {floor}"
 
     @property
     def _is_newest_first(self) -> bool:
@@ -334,26 +319,18 @@ class TransferImport(TableImport):
     def _document(self, entry: Entry) -> NewTransfer:
         return self._recorder.request(entry)
 
-    def _warn_of_replaced_ids(self) -> None:
-        """Report the rows that have or will get a derived id instead of their own id."""
-
-        def has_its_id(row: Row) -> bool:
-            if (match := self.matches.known.get(row.line)) is None:
-                return self._matcher.sends_id(row, self._copy)
-            return match == DECLINED or match.identifier == id_to_bytes(row.id or "")
-
-        lines = [row.line for row in self._rows() if row.id and not has_its_id(row)]
-        if lines and not self._wanted.keep_ids:
-            warn(
-                f"the ids of {counted(len(lines), 'row')} in the column {self._ids.name!r} are not "
-                "kept, so a request with such an id would pay again. To record new transfers "
-                "under these ids, add `--keep-ids`."
-            )
-        elif lines:
-            warn(
-                f"the ids of {counted(len(lines), 'row')} are not kept, such as row {lines[0]}. "
-                "Such a row is already recorded under another id, or a declined or undone transfer "
-                "has spent its id. `--json` prints the id of each row's transfer."
+    def _check_ids_are_kept(self) -> None:
+        """Raise CommandError if the new rows of a list would lose their ids without a decision."""
+        columns, name = self._table.columns, self._ids.name
+        if name is None or self._statement_of is not None or self._wanted.keep_ids:
+            return
+        new_rows = (row for row in self._rows() if row.line not in self.matches.known)
+        if columns.names.index(name) not in columns.ignored and any(row.id for row in new_rows):
+            raise CommandError(
+                f"{self._report.file}: the list has a column {name!r}; nothing was recorded. Pass "
+                "`--keep-ids` if it has your application's ids, so that a request with such an id "
+                f"cannot pay again. For row numbers, pass `--ignore-columns {name}`.",
+                ExitCode.INPUT,
             )
 
     def _conflict_advice(self) -> str:
@@ -411,6 +388,14 @@ class TransferImport(TableImport):
             advice = "nothing was recorded. Check the names, or pass `--open-accounts`."
             advice += self._new_account_advice() * (self._statement_of in self._accounts.missing)
             raise CommandError(f"{self._report.file}: {detail}; {advice}", ExitCode.NOT_FOUND)
+        if self._accounts.missing and self._statement_of is None and self._wanted.floor is None:
+            shown = ", ".join(map(repr, self._accounts.missing[:_SHOWN_ACCOUNTS]))
+            raise CommandError(
+                f"{self._report.file}: the new accounts need a floor: {shown}; nothing was "
+                "recorded. Pass `--floor 0` for wallets, after you open the accounts that fund "
+                "them, or `--floor none` if every new account may be overdrawn without limit.",
+                ExitCode.INPUT,
+            )
         if (
             self._accounts.missing
             and (self._floor or "-").startswith("-")
@@ -422,8 +407,7 @@ class TransferImport(TableImport):
         misfits = ((row.line, self._accounts.misfit(row)) for row in self._rows())
         faults = [Fault(line, detail) for line, detail in misfits if detail]
         with reading(self._report.file):  # This advice names the currency that the file states.
-            for warning in self._table.check_currencies(self._accounts.currencies.get):
-                warn(warning)
+            self._table.check_currencies(self._accounts.currencies.get)
         if faults:
             self._report.refuse(faults, ExitCode.INPUT)
         for name in self._accounts.missing:  # validate each account before the first is opened
@@ -454,57 +438,26 @@ class TransferImport(TableImport):
         return advice
 
     async def _keep_recorded_dates(self, ledger: LedgerClient) -> None:
-        """Report the rows that are recorded on another day, and use that day for the period."""
+        """If rows are recorded on another day, use that day for the period."""
         if days := await misdated_rows(ledger, self._table, self._rows()):
             self._days = {days.get(row.line) or row.date or "" for row in self._rows()}
-            warn(
-                f"version 0.4 booked {counted(len(days), 'row')} on the wrong day, such as row "
-                f"{min(days)} on {days[min(days)]}. To correct the dates, reverse that import with "
-                "`--undo`, and import the file again."
-            )
 
-    async def _check_duplicates(self, ledger: LedgerClient, account: str) -> bool:
-        """Raise CommandError if another writer appears to have recorded the new rows.
-
-        Returns True if exactly one row is similar to an entry, and that can be chance.
-        """
+    async def _check_duplicates(self, ledger: LedgerClient, account: str) -> None:
+        """Raise CommandError if another writer may have recorded a new row."""
         wanted, matches = self._wanted, self.matches
         if wanted.again or wanted.similar == "record":
-            return False
+            return
         known = matches.known | matches.conflicts | (matches.similar if wanted.similar else {})
         found = await find_duplicates(ledger, account, self._rows(), self._days, known)
-        is_likely, rows = found.is_likely, found.rows
-        self._warn_of_unproven([one for one in found.unproven if one.line not in matches.similar])
-        if len(matches.similar) == 1 and not (is_likely or wanted.similar or matches.conflicts):
-            row = next(one for one in self._rows() if one.line in matches.similar)
-            near = matches.similar[row.line]
-            if await can_be_chance(ledger, row, near):
-                notes = dict(rows) | {row.line: f"matches {near.description} by amount"}
-                self._report.note_rows(sorted(notes.items()), "possible duplicate in")
-                return True
-        if all(one.line in matches.similar for one in rows):
-            return False  # `_resolve` reports these rows.
-        if is_likely:
-            self._refuse_pairs(rows, ExitCode.ALREADY_THERE, DUPLICATE_ADVICE)
-        self._report.note_rows(list(rows), "possible duplicate in")
-        return False
-
-    def _warn_of_unproven(self, rows: list[Fault]) -> None:
-        """Report the new rows that another account's statement may have recorded."""
-        if not rows:
-            return
-        self._report.note_rows(sorted(rows), "possible duplicate in")
-        # A second `--skip-rows` replaces the first, so the advice repeats the given rows.
-        skipped = [self._table.options.skip_rows, *(str(one.line) for one in sorted(rows))]
-        options = f"--skip-rows {shlex.quote(','.join(filter(None, skipped)))}"
-        if self._table.periods:  # The file's balances include the omitted rows.
-            options += " --balance none"
-        warn(
-            f"an earlier import has transfers that match {counted(len(rows), 'new row')}. If that "
-            "import was a list of other payments, no action is needed. If it was another account's "
-            "statement, these transfers would count twice. In that case, reverse what this command "
-            f"records with `--undo`, and import the file with `{options}`."
+        faults = [fault for fault in found if not self._table.is_declared(fault.line)]
+        if all(fault.line in matches.similar for fault in faults):
+            return  # `_resolve` reports these rows.
+        advice = (
+            ". Another writer may have recorded these payments. Compare the file with `bitnexus "
+            "reconcile`, whose `--bank-only` saves the missing rows, or pass `--similar record` if "
+            f"all rows are new. {self._row_advice([fault.line for fault in faults])}"
         )
+        self._refuse_pairs(faults, ExitCode.ALREADY_THERE, advice)
 
     async def _recorded(self, ledger: LedgerClient, rows: Iterable[StagedRow]) -> dict[int, Match]:
         attempts = await latest_attempts(ledger, (Row.of(one.entry) for one in rows))

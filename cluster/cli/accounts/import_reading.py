@@ -32,7 +32,7 @@ class StatementFile(NamedTuple):
     """The rows that move money, in file order. Each amount is net of its `fee`."""
     skipped: list[Skipped]
     table: Table
-    """Provides the bank's balances as `periods`, the stated `days` and the `warnings`."""
+    """Provides the bank's balances as `periods`, and the stated `days`."""
 
 
 def read_statement(

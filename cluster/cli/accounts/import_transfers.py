@@ -80,13 +80,11 @@ def import_command(
             return
         [rows] = readings
         if request.dry_run:
-            is_reachable, refusal = try_ledger(nodes, rows.compare)
-            rows.preview(is_reachable=is_reachable, error=refusal)
+            rows.preview(try_ledger(nodes, rows.rehearse))
         else:
             nodes.call(rows.compare)
             if not (rows.declined or rows.moves_opening):
                 rows.refuse_if_recorded()
-            rows.show_if_unconfirmed()
             try:
                 nodes.call(partial(rows.record, signatures=len(nodes.key_files or ())))
             except CommandError as error:

@@ -88,8 +88,11 @@ class ReconcileRequest(ReadRequest):
     ] = None
     confirm_amounts: Annotated[
         bool,
-        typer.Option("--confirm-amounts", help="Make every match by amount wait for a decision."),
-    ] = False
+        typer.Option(
+            "--confirm-amounts/--no-confirm-amounts",
+            help="Whether a match by amount alone waits for a decision.",
+        ),
+    ] = True
     output: OutputOption = None
     bank_only: Annotated[
         Path | None,
@@ -121,8 +124,7 @@ def reconcile_command(
         table, rows = _read(file, request, as_json=nodes.as_json)
         window, balances = _window(table, rows, request), _closing_balances(table, request)
         sides = nodes.call(partial(_read_sides, rows, window, balances, previous, request))
-        for warning in table.check_currencies(lambda _: sides.books.page.currency):
-            warn(warning)
+        table.check_currencies(lambda _: sides.books.page.currency)
     report = min(map(sides.compare, sides.closings), key=lambda one: one.differences)
     lines, keys = _unmatched_lines(report), marks.missing_entries(report) if marks else set()
     keys |= {key for pair in report.decisions.pairs for key in pair} - report.items.keys()
@@ -220,8 +222,6 @@ def _read(file: Path, request: ReconcileRequest, *, as_json: bool) -> tuple[Tabl
     if not table.is_dated:
         raise TableError("no column contains the date. Pass `--date COLUMN`")
     ImportReport(file, "row", as_json=as_json).note_rows(list(skipped), "skipped")
-    for warning in table.warnings:
-        warn(warning)
     return table, rows
 
 

@@ -49,7 +49,9 @@ def test_overlapping_bank_statements_reconcile(served, load, bank, step):
     assert "--opening-from" in load(first, options, ExitCode.INPUT).stderr
     options += " --opening-from equity"
     preview = load(first, f"{options} --dry-run").stdout
-    assert {f"would open {bank} in EUR", "sum: 2491.00 EUR"} <= set(preview.splitlines())
+    assert {f"would open {bank} in EUR without a floor", "sum: 2491.00 EUR"} <= set(
+        preview.splitlines()
+    )
     assert "3 recorded" in load(first, options).stdout
     load([HEADER, *ROWS[:2][::step]], options, ExitCode.ALREADY_THERE)  # ends within a day
     assert "missing periods" in load([HEADER, ROWS[4]], options, ExitCode.INPUT).stderr
@@ -69,7 +71,7 @@ def test_a_declined_row_is_reported_until_a_retry_succeeds(served, command, load
     monkeypatch.setattr(entries, "BATCH_TRANSACTIONS", 2)
     bank, ada, shop = served.open()
     lines = ["From,To,Amount,Date"]
-    lines += [f"{ada},{shop},150,2026-03-01", f"{bank},{ada},60,2026-03-02"]
+    lines += [f"{ada},{shop},150.00,2026-03-01", f"{bank},{ada},60,2026-03-02"]
     lines += [f"{ada},{shop},155,2026-03-03", f"{ada},{shop},1,2026-03-04"]
     note = f"declined row 2: insufficient funds in account '{ada}' (100.00 available)"
     for _ in range(2):
@@ -80,7 +82,7 @@ def test_a_declined_row_is_reported_until_a_retry_succeeds(served, command, load
     assert "declined" == results[0]["transfer"]["status"]
     assert "1 recorded" in load(lines, "--retry-declined").stdout
     assert load(lines, "--retry-declined").stdout.startswith(
-        "0 recorded, 4 known\nmoney in: 366 EUR\n"
+        "0 recorded, 4 known\nmoney in: 366.00 EUR\n"
     )
     load(lines, code=ExitCode.ALREADY_THERE)
     assert ["155.00", "1.00", "150.00"] == amounts(served, shop)

@@ -74,7 +74,7 @@ def test_a_bank_format_is_imported_reconciled_and_undone(books, write):
 @pytest.mark.parametrize("entry", [("2026-03-05", "2500.00"), ("2026-03-02", "2400.00")])
 def test_an_entry_id_with_another_date_or_amount_needs_a_decision(books, entry):
     books.load(ofx(ENTRIES[:1]))
-    assert "nearly matches" in books.load(ofx([(*entry, "A1", "Text")]), code=21).stderr
+    assert "has the id of" in books.load(ofx([(*entry, "A1", "Text")]), code=21).stderr
 
 
 def numbered(*entries):
@@ -90,12 +90,12 @@ def load_numbered(books, entries, options="", code=0):
 
 
 @pytest.mark.parametrize("new", [(4, -9, "Cinema"), (2, -7, "Cinema")])
-def test_skipping_similar_rows_records_a_new_entry_with_a_reused_id(books, new):
+def test_skipping_similar_rows_asks_about_a_new_entry_with_a_reused_id(books, new):
     load_numbered(books, [(1, -2, "Tram"), (2, -9, "Lunch"), (2, -30, "Fuel")])
     second = [(2, -30, "Fuel"), new]
-    assert "`--skip-rows 2`" in load_numbered(books, second, code=21).stderr
+    assert "`--keep-rows 2`" in load_numbered(books, second, "--similar skip", code=21).stderr
     assert "0 recorded" in load_numbered(books, second, "--similar skip --skip-rows 2").stdout
-    assert "row 2 counts as new" in load_numbered(books, second, "--similar skip").stderr
+    assert "" == load_numbered(books, second, "--similar skip --keep-rows 2").stderr
     assert -41 + new[1] == books.balances()["bank"]
 
 
@@ -117,7 +117,8 @@ def test_the_text_selects_the_similar_row_among_equal_amounts(books, new, known)
 def test_an_entry_that_the_bank_has_rewritten_is_omitted_by_its_row(books):
     books.load(ofx([("2026-03-02", "-9", "A1", "Pending")]))
     second = ofx([("2026-03-04", "-9", "A1", "Cinema"), ("2026-03-05", "-1", "A2", "Tram")])
-    books.load(second, "--similar skip", ExitCode.INPUT)
+    advice = "--skip-rows 1 --balance none"
+    assert f"`{advice}`" in books.load(second, "--similar skip", ExitCode.ALREADY_THERE).stderr
     books.load(second, "--similar skip --skip-rows 1")
     assert 990 == books.balances()["bank"]
 
@@ -260,7 +261,7 @@ def test_a_later_reversal_can_provide_the_funds_of_an_earlier_one(books, command
     command(f"account open {other} --currency EUR --floor none")
     command(f"transfer {other} {bank} 50 EUR --date 2026-01-01")
     content = "Date,Amount\n2026-01-02,-50.00\n2026-01-03,100.00"
-    books.load(content)
+    books.load(content, "--similar record")
     command(f"transfer {bank} {other} 50 EUR")
     books.load(content, UNDO)
     assert {} == books.balances()

@@ -44,7 +44,6 @@ class BankStatement(NamedTuple):
     closing: Decimal | None = None
     pending: tuple[str, ...] = ()
     """A description of each entry that is not booked."""
-    warning: str | None = None
     first_day: str = ""
     """The date of the opening balance, or the start of the period. Empty if it is not stated."""
     last_day: str = ""

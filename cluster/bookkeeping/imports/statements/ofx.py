@@ -102,14 +102,12 @@ def _statement(statement: Element, options: FileOptions) -> BankStatement:
     entries = [_entry(one, currency) for one in booked]
     entries = _with_signs(entries, [_type(one) for one in booked], options)
     last_day = max([_last_day(statement), *(one.day for one in entries)])
-    closing, warning = _closing(statement, entries, last_day)
     return BankStatement(
         _text(statement, "*/ACCTID"),
         currency,
         entries,
-        closing=closing,
+        closing=_closing(statement, entries, last_day),
         pending=tuple(f"{_text(one, 'TRNAMT')} {_text(one, 'NAME')}".strip() for one in pending),
-        warning=warning,
         first_day=stated_day(_text(statement, "BANKTRANLIST/DTSTART")),
         last_day=last_day,
     )
@@ -183,21 +181,16 @@ def _last_day(statement: Element) -> str:
     return day
 
 
-def _closing(
-    statement: Element, entries: list[BankEntry], last_day: str
-) -> tuple[Decimal | None, str | None]:
-    """Return the balance after the last entry, or a warning if it belongs to another day."""
+def _closing(statement: Element, entries: list[BankEntry], last_day: str) -> Decimal | None:
+    """Return the balance after the last entry, unless the balance belongs to another day."""
     amount, time = _text(statement, "LEDGERBAL/BALAMT"), _text(statement, "LEDGERBAL/DTASOF")
     if not amount:
-        return None, None
+        return None
     day, end = stated_day(time), _text(statement, "BANKTRANLIST/DTEND")
     is_in_period = day <= (last_day or day) or end.startswith(time[:14])
     if is_in_period and all(one.day <= day for one in entries):
-        return parse_amount(amount, "<BALAMT>"), None
-    return None, (
-        f"the file's balance {amount:.50} is dated {time[:14]!r}, but its transactions end on "
-        f"{last_day}, so that balance is not used."
-    )
+        return parse_amount(amount, "<BALAMT>")
+    return None
 
 
 def _type(entry: Element) -> str:

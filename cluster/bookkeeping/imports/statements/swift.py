@@ -31,6 +31,7 @@ _TAG: Final = re.compile(r"(?:\{.*\{4:|[\x01\x03]*):(2[0158]|6[01245]|86|13|34|9
 _TRAILER: Final = re.compile(r"-(?:\}.*|\x03|X{3})?\s*")
 _BALANCE: Final = re.compile(r"([CD])([0-9]{6})([A-Z]{3}|)(.*)")
 _SPACED_TYPE: Final = re.compile(r"^([0-9 ]{6,10}[A-Z]{1,3}[0-9,]+) +(?=[NFS])")
+_WITHOUT_TYPE: Final = re.compile(r"^([0-9 ]{6,10}[A-Z]{1,3}[0-9,]+)\s*(?=//|$)")
 _ENTRY_DATE: Final = re.compile(r"^ *([0-9]{6})([0-9]{4})")
 _CODE_WORD: Final = re.compile(r"/[A-Z]{2,4}/")
 _PURPOSE: Final = re.compile(r"\?(?:2[0-9]|6[0-5])([^?]*)")
@@ -127,13 +128,7 @@ def _closed(statement: BankStatement, value: str) -> BankStatement:
     _, currency, closing = _balance(value)
     if currency not in {"", statement.currency}:
         raise TableError(f"the statement opens in {statement.currency!r}, but closes in {currency}")
-    moved = (
-        f"an entry has no entry date, and its value date {one.former.day} is outside its "
-        f"statement, so it is booked on the statement's date, {one.day}."
-        for one in statement.entries
-        if one.former and one.former.day[len("2026") :] != one.day[len("2026") :]
-    )
-    return statement._replace(closing=closing, warning=next(moved, None))
+    return statement._replace(closing=closing)
 
 
 def _closing_day(fields: list[_Field], start: int) -> str:
@@ -162,6 +157,7 @@ def _details(fields: list[_Field], at: int) -> list[str]:
 
 def _entry(field: _Field, details: list[str], statement: BankStatement) -> BankEntry:
     first = _SPACED_TYPE.sub(r"\1", field.lines[0])  # some banks pad the amount
+    first = _WITHOUT_TYPE.sub(r"\1NMSCNONREF", first)
     dates = _ENTRY_DATE.match(first)
     first = _ENTRY_DATE.sub(r"\1", first)  # the library takes the year from the value date
     source = "\n".join([f":61:{first}", *field.lines[1:2], ":86:" + "\n".join(details)])
@@ -172,7 +168,7 @@ def _entry(field: _Field, details: list[str], statement: BankStatement) -> BankE
         raise TableError(f":61:{field.lines[0][:80]} is not a valid entry") from error
     data = entry.data
     if not data["id"]:  # the library ends an amount at any unexpected character, as in 12.50
-        raise TableError(f":61:{field.lines[0][:80]} has no transaction type after its amount")
+        raise TableError(f":61:{field.lines[0][:80]} has no valid amount, such as 12,50")
 
     def text(*keys: str) -> str:
         return next(filter(None, (data.get(key) for key in keys)), "").strip()

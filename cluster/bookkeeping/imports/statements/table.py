@@ -4,22 +4,21 @@ from __future__ import annotations
 
 import codecs
 import re
-from collections import Counter
 from copy import copy
 from datetime import date, timedelta
-from itertools import islice, pairwise
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from bitnexus.cluster.bookkeeping.imports.balances import Period, exact_sum
-from bitnexus.cluster.bookkeeping.imports.errors import TableError
+from bitnexus.cluster.bookkeeping.imports.errors import RowFinding, TableError
 from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, NO_COLUMN
 from bitnexus.cluster.bookkeeping.imports.rows import NumberCell
 from bitnexus.cluster.bookkeeping.imports.statements.camt import read_camt
 from bitnexus.cluster.bookkeeping.imports.statements.model import usable_id
 from bitnexus.cluster.bookkeeping.imports.statements.ofx import read_ofx
-from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
+from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table, row_ranges
 from bitnexus.cluster.bookkeeping.imports.totals import BALANCES_MATCH, ONE_BALANCE
 from bitnexus.consensus.accounts.operations import MAX_MEMO_BYTES, MAX_REFERENCE_BYTES
 from bitnexus.node.protocol.amounts import EXACT
@@ -43,7 +42,7 @@ _DETAILS: Final = ("reference", "memo", "payer_reference", "counterparty", "coun
 _HEADER: Final = ["date", "amount", "balance", *_DETAILS]
 _ACCEPTED_OPTIONS: Final = frozenset(
     {"user", "kind", "account", "counter_account", "bank_account", "source", "encoding"}
-    | {"currency", "balance", "unsettled", "skip_rows", "id_from"}
+    | {"currency", "balance", "unsettled", "skip_rows", "keep_rows", "id_from"}
 )
 
 
@@ -102,6 +101,8 @@ class StatementTable(Table):
             keep_rows=f"1-{len(entries) + 1}",  # a payee can be named like a total
         )
         super().__init__(self._entry_rows, fixed)
+        self._declared = row_ranges("--keep-rows", options.keep_rows)
+        self.ignored_keys = set()  # The details are exempt from the review, but are recorded.
         self.has_unique_references = name != "MT940"
         stated = (balance for one in statements for balance in (one.opening, one.closing))
         self.states_opening = sum(balance is not None for balance in stated) > 1
@@ -150,7 +151,6 @@ class StatementTable(Table):
         pending = (text for one in self._statements for text in one.pending)
         for row, text in enumerate(pending, len(self._entries) + 1):
             yield Skipped(row, f"not booked yet: {text:.100}")
-        self.warnings += self._warnings()
 
     def _identified(self, record: Record) -> Record:
         entry = self._entries[record.row - 1]
@@ -175,32 +175,19 @@ class StatementTable(Table):
         table._entries, table._opening, table._rows = entries, opening, table._entry_rows  # noqa: SLF001 - same class
         return table
 
-    def _warnings(self) -> Iterator[str]:
-        statements = self._statements
-        yield from (one.warning for one in statements if one.warning)
-        if not (statements[0].is_first_page and statements[-1].is_last_page):
-            yield (
-                "the file has only some pages of a statement. Concatenate all pages into one file, "
-                "so that equal entries on different pages are not mistaken for each other."
-            )
-        outside = (
-            f"an entry is dated {one.day}, outside the period of its statement "
-            f"({part.first_day} to {part.last_day})."
-            for part in statements
-            for one in part.entries
-            if part.first_day and part.last_day and not part.first_day <= one.day <= part.last_day
-        )
-        yield from islice(outside, 1)
-        for row, one in enumerate(self._entries, 1):
-            if len(_remittance(one).encode()) > _MAX_REMITTANCE_BYTES:
-                yield f"row {row}: the remittance is cut at {_MAX_REMITTANCE_BYTES:,} bytes."
-        counts = Counter(one[:3] for one in self._entries if one.reference)
-        repeated = [key[2] for key, count in counts.items() if count > 1]
-        if repeated and self._format == "OFX":  # no opening balance confirms the entries
-            yield (
-                f"several entries have the id {repeated[0][:50]!r} and the same date and amount. "
-                "Each is recorded, unless you pass `--skip-rows`."
-            )
+    def _findings(self) -> Iterator[RowFinding]:
+        """Yield the repeated entries of an OFX file, which no opening balance can confirm."""
+        first_rows: dict[object, int] = {}
+        for row, entry in enumerate(self._entries if self._format == "OFX" else (), 1):
+            if not entry.reference or row in self._reasons:
+                continue
+            first = first_rows.setdefault(entry[:3], row)
+            if first != row and not self.is_declared(row):
+                yield RowFinding(
+                    row,
+                    f"row {first} has the same id, date and amount. Pass `--skip-rows {row} "
+                    f"--balance none` for a duplicate, or `--keep-rows {row}` for another payment",
+                )
 
     def _entry_rows(self) -> Iterator[Row]:
         yield 0, _HEADER

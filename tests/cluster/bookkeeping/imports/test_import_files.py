@@ -7,7 +7,8 @@ from uuid import UUID
 import pytest
 
 from bitnexus.cluster.errors import ExitCode
-from tests.node.cli_stage import run, serving
+from tests.cluster.bookkeeping.imports.offline import run
+from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
 from tests.node.nowhere import NOWHERE
 from tests.node.workbook_file import write_workbook

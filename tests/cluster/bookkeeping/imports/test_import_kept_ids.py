@@ -66,8 +66,8 @@ def test_a_kept_id_stops_a_repeat_and_allows_a_refund(sales, header, ids, option
 @pytest.mark.parametrize("spell", [str, uuid_of])
 def test_adding_or_omitting_the_option_records_nothing_twice(sales, spell, is_dated):
     sales.write(spell(sales.id), is_dated=is_dated)
-    assert "add `--keep-ids`" in sales.run("")
-    assert "1 row are not kept" in sales.run()
+    sales.run("--ignore-columns id")
+    sales.run()
     assert 10 == sales.balance
     sales.run("--undo --yes")
     assert "" == sales.run()
@@ -76,7 +76,7 @@ def test_adding_or_omitting_the_option_records_nothing_twice(sales, spell, is_da
     sales.run("--keep-ids --undo --yes")
     assert 0 == sales.balance
     for _ in range(2):
-        assert "1 row are not kept" in sales.run()
+        sales.run()
         assert 10 == sales.balance
 
 
@@ -86,7 +86,7 @@ def test_a_declined_row_is_retried_under_a_derived_id(sales):
         sales.run(options, ExitCode.DECLINED)
     sales.ledger.transfer(sales.bank, sales.ada, "500", "EUR")
     for _ in range(2):
-        assert "are not kept" in sales.run("--keep-ids --retry-declined")
+        sales.run("--keep-ids --retry-declined")
         assert 150 == sales.balance
 
 
@@ -95,7 +95,7 @@ def test_the_id_of_another_transfer_conflicts_only_if_it_is_kept(sales):
     sales.write(f"{sales.id}-new", sales.id)
     assert "already used" in sales.run(code=ExitCode.REFUSED)
     assert 0 == sales.balance
-    sales.run("")
+    sales.run("--ignore-columns id")
     assert 20 == sales.balance
 
 
@@ -113,7 +113,7 @@ def test_ids_that_cannot_be_kept_record_nothing(sales, header, second, error):
     assert error in sales.run(code=ExitCode.INPUT)
     sales.run("--keep-ids --again", ExitCode.USAGE)
     assert 0 == sales.balance
-    sales.run("")
+    sales.run(f"--ignore-columns {header}")
     assert 20 == sales.balance
 
 
@@ -125,17 +125,22 @@ def test_a_scoped_token_keeps_only_ids_in_its_scope(sales):
     sales.write(f"{sales.ada}:1")
     assert "" == run() + run()
     sales.write(f"{sales.ada}:1", sales.id)
-    run("")
+    run("--ignore-columns id")
     assert 21 == sales.balance
 
 
 @pytest.mark.parametrize("is_dated", [True, False])
-def test_omitting_the_option_warns_only_of_rows_without_their_id(sales, is_dated):
+def test_only_new_rows_need_a_decision_about_their_ids(sales, is_dated):
     sales.write(sales.id, is_dated=is_dated)
     sales.run()
-    assert "are not kept" not in sales.run("--rest")
+    assert "" == sales.run("--rest")
     sales.write(sales.id, f"{sales.id}-2", is_dated=is_dated)
-    assert "ids of 1 row in the column" in sales.run("--rest")
+    for options in ("--rest", "--rest --dry-run", "--rest --id-from id"):
+        error = sales.run(options, ExitCode.INPUT)
+        assert "`--keep-ids`" in error
+        assert "`--ignore-columns id`" in error
+    assert 10 == sales.balance
+    assert "" == sales.run("--rest --ignore-columns id")
     assert 20 == sales.balance
 
 
@@ -153,7 +158,7 @@ def test_a_kept_row_is_not_paid_again_to_a_new_account(sales):
     sales.run()
     sales.shop += "-new"
     sales.write(sales.id)
-    sales.run("--open-accounts", ExitCode.REFUSED)
+    sales.run("--open-accounts --floor 0", ExitCode.REFUSED)
     assert 90 == sales.ledger.account(sales.ada).balance
 
 
@@ -161,12 +166,12 @@ def test_a_kept_row_is_not_paid_again_to_a_new_account(sales):
 def test_a_row_that_was_imported_with_id_from_conflicts_until_it_is_undone(sales, spell):
     write = partial(sales.write, spell(sales.id))
     write()
-    sales.run("--id-from id")
+    sales.run("--id-from id --ignore-columns id")
     write(amount="11.00")
     for options in ("--keep-ids", "--keep-ids --id-from id"):
         sales.run(options, ExitCode.REFUSED)
     write()
-    assert "1 row are not kept" in sales.run()
+    sales.run()
     assert 10 == sales.balance
     sales.run("--id-from id --undo --yes")
     write(amount="11.00")
@@ -184,7 +189,9 @@ def test_the_advice_for_ids_that_are_equal_by_chance_records_the_rows(sales):
     assert 21 == sales.balance
 
 
-@pytest.mark.parametrize(("header", "options"), [("id", "--keep-ids"), ("ID", "")])
+@pytest.mark.parametrize(
+    ("header", "options"), [("id", "--keep-ids"), ("ID", "--ignore-columns ID")]
+)
 def test_a_small_id_is_not_mistaken_for_an_amount(sales, header, options):
     sales.write("1", header=header)
     sales.run(options)

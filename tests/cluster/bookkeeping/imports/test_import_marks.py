@@ -1,4 +1,4 @@
-"""A known mark of one direction, such as CR, is a question. Other marks cause a warning."""
+"""A column that may mark one direction is a question."""
 
 import random
 import re
@@ -8,7 +8,7 @@ from decimal import Decimal
 import pytest
 
 from bitnexus.cluster.errors import ExitCode
-from tests.node.cli_stage import run
+from tests.cluster.bookkeeping.imports.offline import run
 from tests.node.nowhere import NOWHERE
 
 OFFLINE = ("--dry-run", "--json", "--node", f"http://{NOWHERE}", "--timeout", "0.01")
@@ -106,17 +106,11 @@ def test_other_one_sided_column_is_asked_about(header, rows, given, answer, prev
         ("Amount,Type", ["-8,", "9,CR"], "", "-8 9"),
         ("Amount,Type", ["8,", "-9,CR"], "--unsigned debit", "-8 9"),
         ("Amount,Funding", ["-8,Credit", "-9,Credit"], "", "-8 -9"),
-        ("Amount,Tag", ["8,", "1,Travel", "-9,"], "--unsigned debit", "-8 -1 9"),
         ("Amount,Text", ["8,Hotel", "9,Deposit"], "--unsigned debit", "-8 -9"),
         ("Amount,Tag,Balance", ["8,,8", "1,CR,9", "3,,12"], "--unsigned debit", "-8 -1 -3"),
         ("Amount,Tag", ["8,", "9,CR"], "--unsigned debit --sign-column none", "-8 -9"),
         ("Amount,Tag", ["8,", "9,CR"], "--unsigned debit --ignore-columns Tag", "-8 -9"),
-        ("Amount,Funding", ["8,Credit", "9,Credit"], "--unsigned debit", "-8 -9"),
-        ("Amount,Funding", ["8,credit", "9,"], "--unsigned credit", "8 9"),
-        ("Amount,Category", ["8,Income", "1,", "-9,"], "", "8 1 -9"),
-        ("Amount,Category", ["-8,Deposit", "-9,"], "", "-8 -9"),
-        ("Amount,Country", ["8,IN", "9,DE"], "--unsigned debit", "-8 -9"),
-        ("Amount,Type", ["8,Sale", "9,"], "--sign-column Type --debit-values Payout", "8 9"),
+        ("Amount,Tag", ["8,", "1,Travel", "-9,"], "--unsigned credit", "8 1 -9"),
         ("Amount,Type", ["8,", "9,"], "--sign-column Type --debit-values empty", "-8 -9"),
     ],
 )
@@ -124,6 +118,25 @@ def test_column_that_cannot_change_the_direction_is_not_asked_about(
     header, rows, given, expected, preview
 ):
     assert expected == amounts(preview(header, rows, given))
+
+
+@pytest.mark.parametrize(
+    ("header", "rows", "given", "expected"),
+    [
+        ("Amount,Tag", ["8,", "1,Travel", "-9,"], "--unsigned debit", "-8 -1 9"),
+        ("Amount,Funding", ["8,Credit", "9,Credit"], "--unsigned debit", "-8 -9"),
+        ("Amount,Funding", ["8,credit", "9,"], "--unsigned credit", "8 9"),
+        ("Amount,Category", ["8,Income", "1,", "-9,"], "", "8 1 -9"),
+        ("Amount,Category", ["-8,Deposit", "-9,"], "", "-8 -9"),
+        ("Amount,Country", ["8,IN", "9,DE"], "--unsigned debit", "-8 -9"),
+        ("Amount,Type", ["8,Sale", "9,Sale", "1,Back"], "--unsigned debit", "-8 -9 -1"),
+    ],
+)
+def test_possible_mark_is_asked_about_until_it_is_declined(header, rows, given, expected, preview):
+    asked = preview(header, rows, given)
+    assert ExitCode.INPUT == asked.code
+    assert "`--sign-column none`" in asked.stderr
+    assert expected == amounts(preview(header, rows, f"{given} --sign-column none"))
 
 
 @pytest.mark.parametrize("seed", range(40))
@@ -142,18 +155,23 @@ def test_generated_statement_with_one_mark_is_never_misread(seed, preview):
 
 
 @pytest.mark.parametrize(
-    ("rows", "given", "warning"),
+    ("rows", "given", "words"),
     [
-        (["8,Charge", "9,"], "--sign-column Type --debit-values Charges", "'Charge' counts as"),
+        (
+            ["8,Charge", "9,"],
+            "--sign-column Type --debit-values Charges",
+            "money in: 'empty', 'Charge'",
+        ),
         (["8,", "-1,", "9,Credit"], "", "'Credit', which usually means money in"),
         (["8,", "-1,", "9,Payment"], "--unsigned debit", "'Payment' in only some rows"),
         (["8,P", "1,F", "9,C"], "--unsigned debit", "--debit-values f,p"),
         (["8,Credit", "9,Credit"], "--unsigned debit", "'Credit', which usually means money in"),
     ],
 )
-def test_word_that_may_be_a_direction_gets_a_warning(rows, given, warning, preview):
+def test_word_that_may_be_a_direction_is_a_question(rows, given, words, preview):
     result = preview("Amount,Type", rows, given)
-    assert (0, True) == (result.code, warning in result.stderr)
+    assert ExitCode.INPUT == result.code
+    assert words in result.stderr
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -166,7 +184,7 @@ def test_generated_optional_column_does_not_change_the_amounts(seed, preview):
     assert "--unsigned credit" == first_advice(preview(header, rows))
     for given, sign in (("--unsigned debit", "-"), ("--unsigned credit", "")):
         expected = " ".join(f"{sign}{3**at}.50" for at in range(len(rows)))
-        assert expected == amounts(preview(header, rows, given))
+        assert expected == amounts(preview(header, rows, f"{given} --sign-column none"))
 
 
 PARTIAL = {
@@ -186,7 +204,7 @@ PARTIAL = {
 @pytest.mark.parametrize(("header", "rows", "expected"), PARTIAL.values(), ids=PARTIAL)
 def test_column_with_an_unknown_mark_is_named(header, rows, expected, given, preview):
     result = preview(header, rows, given)
-    assert (0 if given else ExitCode.INPUT) == result.code
+    assert ExitCode.INPUT == result.code
     answers = re.findall(r"`(--sign-column \S+ --debit-values [^`]+)`", result.stderr)
     assert expected in [amounts(preview(header, rows, f"{given} {one}")) for one in answers]
 
@@ -206,7 +224,7 @@ def test_column_with_an_unknown_mark_is_named(header, rows, expected, given, pre
         ("Amount,Status", ["8,", "9,Pending"], "--unsettled record"),
     ],
 )
-def test_column_that_marks_no_direction_gets_no_warning(header, rows, given, preview):
+def test_column_that_marks_no_direction_is_no_question(header, rows, given, preview):
     result = preview(header, rows, f"--unsigned debit {given}")
     assert 0 == result.code
     assert "--sign-column" not in result.stderr
@@ -218,8 +236,7 @@ def test_status_column_with_an_unknown_mark_is_named(mark, preview):
     answer = "--sign-column Status --debit-values empty"
     assert f"`{answer}`" in preview(header, rows).stderr
     given = f"--unsigned debit --settled-values {mark}"
-    warned = preview(header, rows, given)
-    assert (0, True) == (warned.code, f"`{answer}`" in warned.stderr)
+    assert f"`{answer}`" in preview(header, rows, given).error
     assert "-8 9" == amounts(preview(header, rows, answer))
     assert "-8 9" == amounts(preview(header, rows, f"{given} {answer}"))
 
@@ -233,8 +250,9 @@ def test_unknown_mark_is_reported_by_reconcile_but_not_by_undo(command, tmp_path
     (file := tmp_path / "card.csv").write_text(CARD.replace("CR", "Payment"))
     reading = f"{file} --account visa --unsigned debit --currency =EUR"
     line = f"import {reading} --counter-account shop --open-accounts"
-    assert "--sign-column Type" in command(line).stderr
-    assert "--sign-column Type" in command(f"reconcile {reading}").stderr
+    assert "--sign-column Type" in command(line, ExitCode.INPUT).stderr
+    command(f"{line} --sign-column none")
+    assert "--sign-column Type" in command(f"reconcile {reading}", ExitCode.INPUT).stderr
     assert "--sign-column" not in command(f"{line} --undo --yes").stderr
 
 

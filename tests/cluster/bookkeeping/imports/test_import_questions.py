@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from bitnexus.cluster.errors import ExitCode
-from tests.node.cli_stage import run
+from tests.cluster.bookkeeping.imports.offline import run
 from tests.node.nowhere import NOWHERE
 from tests.node.workbook_file import write_workbook
 
@@ -148,7 +148,7 @@ QUESTIONS = {
         "-8 1 10",
     ),
     "only money in": (table("Amount", "8", "10"), "--unsigned credit", "8 10"),
-    "card": (table("Amount", "8", "1", "2", "-11"), "--unsigned debit", "-8 -1 -2 11"),
+    "card": (table("Amount", "8", "1", "2", "-15"), "--unsigned debit", "-8 -1 -2 15"),
     "card with a balance": (
         table("Card,Amount,Balance", "x,8,8", "x,1,9", "x,-5,4"),
         "--unsigned debit",
@@ -179,7 +179,11 @@ QUESTIONS = {
     ),
     "fee": (table("Amount,Maksu", "-8,0.50", "10,0.25"), "--fee Maksu", "-8.50 9.75"),
     "negative fee": (table("Amount,Fee", "10,-0.25", "-10,0.25"), "--fee Fee", "9.75 -9.75"),
-    "whole fee": (table("Amount,手数料", "-8000,110", "-900,0"), "--fee 手数料", "-8110 -900"),
+    "whole fee": (
+        table("Amount,手数料", "-8000,110", "-900,0"),
+        "--fee 手数料 --units major",
+        "-8110 -900",
+    ),
     "fee of the oldest row": (
         table("Amount,Fee,Balance", "-8,0.50,92", "-1,0,91"),
         "--fee Fee",
@@ -215,7 +219,7 @@ QUESTIONS = {
 def test_question_names_the_options_that_answer_it(text, answer, expected, preview):
     asked = preview(text)
     assert ExitCode.INPUT == asked.code
-    assert [] == [flag for flag in answer.split()[::2] if f"`{flag} " not in asked.stderr]
+    assert [] == [flag for flag in answer.split()[::2] if f"{flag} " not in asked.stderr]
     assert expected == amounts(preview(text, answer))
 
 
@@ -291,7 +295,7 @@ def test_ids_are_not_offered_as_the_direction(preview):
 
 
 def test_whole_numbers_can_be_a_balance(preview):
-    error = preview(table("Amount,残高", "-300,900", "50,950", "-20,500")).error
+    error = preview(table("Amount,残高", "-300,900", "50,950", "-20,500"), "--units major").error
     assert "the amounts imply 930" in error
 
 
@@ -328,9 +332,10 @@ def test_mapping_file_selects_rows(preview, tmp_path):
 
 
 @pytest.mark.parametrize("text", [table("Amount (EUR)", "-1999"), table("Amount", *["-1999"] * 3)])
-def test_weak_evidence_of_cents_is_a_warning(text, preview):
+def test_whole_numbers_in_a_short_file_or_without_a_currency_are_a_question(text, preview):
     result = preview(text)
-    assert (0, True) == (result.code, "`--units minor` to read 1999 as 19.99" in result.stderr)
+    assert ExitCode.INPUT == result.code
+    assert "`--units minor` to read 1999 as 19.99" in result.stderr
 
 
 def test_list_of_transfers_has_statuses_but_no_direction(preview):

@@ -64,10 +64,9 @@ def test_import_ends_with_the_bookkeepers_figures(load, bank):
 
 def test_a_single_balance_confirms_only_rows_that_continue_the_account(load, bank):
     output = load(JANUARY[1:]).stdout
-    assert f'row 2: {bank}  to {bank}-other  {{"date":"2026-01-20","amount":"-300.00"' in output
     assert output.endswith("only one balance; nothing confirmed the amounts\n")
     output = load(FEBRUARY[:1]).stdout
-    assert (True, False) == ("matches the file" in output, "row 2" in output)
+    assert "matches the file" in output
 
 
 def test_a_stated_opening_balance_confirms_a_single_row(load):

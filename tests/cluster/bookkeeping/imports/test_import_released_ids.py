@@ -84,7 +84,7 @@ def test_import_by_0_4_stays_known_and_can_be_undone(name, served, command, tmp_
         result = command(f"{line} --rest --json")
         rows = {(one.id, True) for one in old if one.memo != "Opening balance"}
         assert rows == {(one["id"], one.get("known")) for one in result.documents}
-        assert ("year" in name or "dates" in name) == ("on the wrong day" in result.stderr)
+        assert "warning" not in result.stderr
         undone = command(f"{line} --opening-from {bank}:equity --undo --yes")
         assert f"{len(old)} reversed" in undone.stdout
         assert 0 == ledger.account(bank).balance

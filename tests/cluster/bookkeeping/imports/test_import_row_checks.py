@@ -13,7 +13,7 @@ from bitnexus.cluster.bookkeeping.imports.options import FileOptions
 from bitnexus.cluster.errors import ExitCode
 from tests.cluster.bookkeeping.imports.corpus import spellings
 from tests.cluster.bookkeeping.imports.corpus.files import Entry, Layout, draw_entries, draw_signs
-from tests.node.cli_stage import run
+from tests.cluster.bookkeeping.imports.offline import run
 from tests.node.nowhere import NOWHERE
 
 OFFLINE = ("--dry-run", "--json", "--node", f"http://{NOWHERE}", "--timeout", "0.01")
@@ -136,7 +136,7 @@ def test_balance_stops_the_import_until_it_is_skipped_or_kept(text, rows, previe
     ("text", "rows"),
     [
         (statement("Opening balance,5000.00", *PAYMENTS, "Lõppseis,6141.60"), [6]),
-        (statement("Algseis,5000.00", *PAYMENTS, "Closing balance,6141.60"), [2]),
+        (statement("Algseis,5000.00", *PAYMENTS, "Closing balance,6141.60"), []),
         (statement("Algseis,5000.00", *PAYMENTS, "Lõppseis,-6141.60"), [6]),
         (
             statement("Algseis,5000.00")
@@ -145,9 +145,14 @@ def test_balance_stops_the_import_until_it_is_skipped_or_kept(text, rows, previe
         ),
         (statement("Balance owed,300.00", *PAYMENTS, "Balance now,841.60"), [2, 6]),
         (statement(*PAYMENTS, "Closing balance incl. interest,6141.60", "a,-1.00"), [5]),
-        (statement(*PAYMENTS, "Ausgleich Kreditkartensaldo,-1141.60"), [5]),
-        (statement("Saldo ft. 12,+500.00", "a,-200.00", "Saldo ft. 15,+300.00", "b,-2.00"), [2]),
-        (table("Text,Amount,Balance", "Balance top-up,50,50.00", "a,-1,49.00", "b,-2,47.00"), [2]),
+        (statement(*PAYMENTS, "Ausgleich Kreditkartensaldo,-1141.60"), []),
+        (statement("Saldo ft. 12,+500.00", "a,-200.00", "Saldo ft. 15,+300.00", "b,-2.00"), []),
+        (table("Text,Amount,Balance", "Balance top-up,50,50.00", "a,-1,49.00", "b,-2,47.00"), []),
+        (table("Text,Amount,Balance", "From Ada,50,50.00", "a,-1,49.00", "b,-2,47.00"), []),
+        (table("Text,Amount,Balance", "Algseis,50,", "a,-1,49.00", "b,-2,47.00"), [2]),
+        (statement("Balance top-up,25.00", *PAYMENTS, "Balance top-up,30.00"), []),
+        (statement("a,-7.50", "b,-7.50", "c,-7.50", "d,-7.50"), []),
+        (statement(*PAYMENTS, "Balance due,-1138.40"), [5]),
         (statement("Balance at start of period,5000.00", *PAYMENTS), [2]),
         (statement("Balance transfer,-500.00", *PAYMENTS, "Balance transfer,-20.00"), []),
         (statement(*PAYMENTS, "Balance transfer,-1141.60"), []),
@@ -158,9 +163,10 @@ def test_balance_stops_the_import_until_it_is_skipped_or_kept(text, rows, previe
         (table("Text,Amount,Balance", "a,-1,9.00", "b,-2,7.00", "Final balance (EUR),-3,4.00"), []),
     ],
 )
-def test_weak_evidence_of_a_balance_never_stops_the_import(text, rows, preview):
+def test_possible_balance_stops_the_import_and_a_payment_causes_no_message(text, rows, preview):
     result = preview(text)
-    assert 0 == result.code, result.stderr
+    assert (ExitCode.INPUT if rows else 0) == result.code, result.stderr
+    assert "warning" not in result.stderr
     assert rows == reported_rows(result)
 
 
@@ -187,12 +193,12 @@ def test_submit_only_warns_about_a_balance(file):
     assert "warning: row 5: '|Saldo finale' mentions a balance" in result.stderr
 
 
-def test_reconcile_asks_and_warns_about_balances(command, bank, file):
+def test_reconcile_asks_about_balances(command, bank, file):
     line = f"reconcile {file} --account {bank}"
     file.write_text(QUESTIONS["label alone"][0])
     assert [5] == reported_rows(command(line, ExitCode.INPUT))
     file.write_text(statement("Opening balance,5000.00", *PAYMENTS, "Lõppseis,6141.60"))
-    assert [6] == reported_rows(command(line, ExitCode.NOT_RECONCILED))
+    assert [6] == reported_rows(command(line, ExitCode.INPUT))
 
 
 @pytest.mark.parametrize(
@@ -215,9 +221,47 @@ def test_undo_needs_no_answer(text, former_options, served, command, bank, file)
 def test_column_of_original_currencies_keeps_the_ids_of_0_11(preview):
     rows = ("a,-5.10,-5.00,EUR", "b,-1.00,-1.00,EUR", "c,-2.20,-2.00,EUR")
     text = table("Text,Amount,Purchase amount,Purchase currency", *rows)
-    result = preview(text, "--ignore-columns 'Purchase amount'")
+    ignore = "--ignore-columns 'Purchase amount'"
+    assert "may have the currency before a conversion" in preview(text, ignore).error
+    result = preview(text, f"{ignore} --currency 'Purchase currency'")
     assert "import:3747b346086088939510147b4d5d60a3" == result.documents[0]["key"]
-    assert "may be the currency before a conversion" in result.stderr
+
+
+ABROAD = ("Hotel,-20.00,USD,-18.52", "Taxi,-54.00,USD,-50.00")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        table("Text,Original amount,Original currency,Amount", *ABROAD),
+        table("Text,Originalbetrag,Originalwährung,Buchungsbetrag", *ABROAD),
+        table("Text,Montant d'origine,Devise d'origine,Montant", *ABROAD),
+        table("Text,Original currency,Amount", "Hotel,USD,-18.52", "Taxi,USD,-50.00"),
+    ],
+)
+def test_original_currency_is_never_offered(text, preview):
+    assert {"=CODE"} == set(re.findall(r"`--currency ([^`]+)`", preview(text).error))
+    result = preview(text, "--currency =EUR")
+    assert "--currency =USD" not in result.stderr
+    if advice := re.search(r"`(--ignore-columns [^`]+)`", result.stderr):
+        result = preview(text, f"--currency =EUR {advice[1]}")
+    assert Decimal("-68.52") == sum(amounts(result))
+    assert {"EUR"} == {row["currency"] for row in result.documents}
+
+
+def test_currency_of_the_booked_amount_is_offered(preview):
+    header = "Text,Originalbetrag,Originalwährung,Buchungsbetrag,Buchungswährung"
+    text = table(header, *(f"{row},EUR" for row in ABROAD))
+    result = preview(text, re.search(r"`(--currency [^`]+)`", preview(text).error)[1])
+    assert Decimal("-68.52") == sum(amounts(result))
+    assert {"EUR"} == {row["currency"] for row in result.documents}
+
+
+def test_selection_does_not_omit_a_converted_row_in_silence(preview):
+    text = table("Amount (EUR),Currency", "-91.00,USD", "-1.50,EUR")
+    assert [2] == reported_rows(preview(text, "--where Currency=EUR"))
+    assert [Decimal("-1.50")] == amounts(preview(text, "--where Currency=EUR --skip-rows 2"))
+    assert [-91, Decimal("-1.50")] == amounts(preview(text, "--ignore-columns Currency"))
 
 
 FOREIGN = {
@@ -257,7 +301,7 @@ def test_foreign_amount_is_refused_and_can_be_omitted(text, served, command, ban
             "--currency =CHF",
             "--where currency=USD",
         ),
-        (table("Amount,Foreign currency", "-600.00,JPY", "-1.00,CHF"), "", "column is unclear"),
+        (table("Amount,Foreign currency", "-600.00,JPY", "-1.00,CHF"), "", "before a conversion"),
         (table("Amount,Fee", "-5.00,1.00 USD"), "--fee Fee", "'Fee' gives the currency USD"),
         (
             table("Amount,Fee,Fee ccy", "-5.00,1.00,USD"),
@@ -283,10 +327,12 @@ def test_advice_for_a_new_account_names_the_stated_currency(command, bank, file)
     command(f"{line} {advice}")
 
 
-def test_selection_warns_about_rows_without_a_currency(preview):
+def test_selection_asks_about_rows_without_a_currency(preview):
     text = FOREIGN["only foreign rows have a currency"]
-    result = preview(text, "--currency =USD --where currency=USD")
-    assert "Some rows state no currency code, so they are read as USD" in result.stderr
+    options = "--currency =USD --where currency=USD"
+    assert [2, 4] == reported_rows(preview(text, options))
+    assert [150] == amounts(preview(text, f"{options} --skip-rows 2,4"))
+    assert [-5, 150, 7] == amounts(preview(text, f"{options} --keep-rows 2,4"))
 
 
 def test_pegged_asset_can_be_stated_in_its_currency(preview):
@@ -299,10 +345,6 @@ def test_pegged_asset_can_be_stated_in_its_currency(preview):
     [
         (table("Amount (CHF),Amount currency", "-5.00,USD"), "'Amount currency' gives the"),
         (table("Betrag,Umsatzwährung", "-5.00,USD", "-1.00,"), "'Umsatzwährung' gives the"),
-        (
-            table(f"{SPLIT},Balance", "a,5,CHF,,,95.00", "b,1,USD,,,94.00", "c,2,CHF,,,92.00"),
-            "'Debit currency' gives the currency USD",
-        ),
         (table("Amount", "-$5.00"), "column 'Amount' gives the currency $"),
         (table("Amount,Unit", "-5.00,", "-1.00,USD"), "column 'Unit' gives the currency USD"),
         (table(SPLIT, "a,5.00,Dollar,,"), "gives the currency DOLLAR"),
@@ -310,16 +352,20 @@ def test_pegged_asset_can_be_stated_in_its_currency(preview):
         ("Currency:,USD\n" + table("Amount", "-5.00"), "row 1 gives the currency USD"),
     ],
 )
-def test_possible_foreign_amount_gets_a_warning(text, words, preview):
+def test_possible_foreign_amount_is_a_question(text, words, preview):
     result = preview(text, "--currency =CHF")
-    assert 0 == result.code, result.stderr
+    assert ExitCode.INPUT == result.code
     assert words in result.stderr
+    answer = re.search(r"are in CHF, pass `([^`]+)`", result.stderr)
+    options = f"--currency =CHF {answer[1]}" if answer else "--currency =USD"
+    assert -5 == amounts(preview(text, options))[0]
 
 
 @pytest.mark.parametrize(
     "text",
     [
         table("Amount,Orig. amount,Orig. ccy", "-5.00,6.10,USD", "-1.00,1.00,CHF", "-2,2.4,EUR"),
+        table(f"{SPLIT},Balance", "a,5,CHF,,,95.00", "b,1,USD,,,94.00", "c,2,CHF,,,92.00"),
         table("Amount,Name", "-5.00,Bob", "-1.00,", "-2.00,"),
     ],
 )
@@ -339,7 +385,7 @@ def test_a_total_does_not_make_a_constant_column_a_sign(total, options, preview)
     rows = ("a,NOR,Ut,1.00", "b,NOR,Inn,2.00", "c,NOR,Ut,3.00", "d,NOR,Ut,4.00")
     error = preview(table("Text,Country,Art,Amount", *rows) + total, options).stderr
     assert "--sign-column Country" not in error
-    assert ("--sign-column Art" in error) == (not options)
+    assert "--sign-column Art" in error
 
 
 def test_a_total_does_not_hide_two_amount_columns(preview):
@@ -378,7 +424,7 @@ def test_undo_reads_a_backslash_as_0_11_did(text, served, command, bank, file, m
     line = f"import {file} --account {bank} --counter-account {bank}:other --encoding cp932"
     with monkeypatch.context() as patch:
         patch.setattr(FileOptions, "reads_yen", False)
-        command(line)
+        command(f"{line} --units major")
     command(f"{line} --undo --yes")
     with served.ledger() as ledger:
         assert 0 == ledger.account(bank).balance
@@ -392,8 +438,10 @@ def test_undo_reads_a_backslash_as_0_11_did(text, served, command, bank, file, m
     ],
 )
 def test_undo_reads_the_yen_sign(text, served, command, bank, file):
+    bank += ":yen"
     file.write_bytes(text.encode("cp932"))
     line = f"import {file} --account {bank} --counter-account {bank}:other --encoding cp932"
+    line += " --open-accounts --currency =JPY"
     command(line)
     command(f"{line} --undo --yes")
     with served.ledger() as ledger:
@@ -401,10 +449,11 @@ def test_undo_reads_the_yen_sign(text, served, command, bank, file):
 
 
 def test_undo_omits_a_reading_without_the_inferred_fee_column(served, command, bank, file):
+    bank += ":yen"
     rows = ("a,-5,\\2,\\-7", "b,9,\\0,\\2", "c,-2,\\1,\\-1")
     file.write_bytes(table("Text,Amount,Extra,Balance", *rows).encode("cp932"))
     line = f"import {file} --account {bank} --counter-account {bank}:other --encoding cp932"
-    line += f" --fee-account {bank}:fees --open-accounts --currency =CHF"
+    line += f" --fee-account {bank}:fees --open-accounts --currency =JPY"
     command(line)
     command(f"{line} --undo --yes")
     with served.ledger() as ledger:
@@ -473,7 +522,7 @@ def test_constant_currency_does_not_override_the_currency_column(text, advice, p
     assert ExitCode.INPUT == result.code
     assert "gives the currency USD" in result.stderr
     assert f"with CHF in column 'Currency', so omit such rows with `{advice}`" in result.stderr
-    answered = preview(text, f"{options} {advice.replace('ROWS', '2')}")
+    answered = preview(text, f"{options} {advice.replace('ROWS', '2,4')}")
     assert [Decimal("-1.50")] == amounts(answered)
 
 
@@ -495,7 +544,9 @@ def test_selection_asks_if_another_column_has_the_selected_currency(name, previe
 
 def test_another_currency_column_omits_no_amount_of_the_selected_currency(preview):
     rows = ("a,-1,CHF,EUR", "b,-2,CHF,", "c,-3,USD,USD", "d,-4,CHF,CHF")
-    assert [-1, -2, -4] == amounts(preview(table("Text,Amount,Amount ccy,Ccy", *rows), SELECT_CHF))
+    text = table("Text,Amount,Amount ccy,Ccy", *rows)
+    assert "`--ignore-columns Ccy`" in preview(text, SELECT_CHF).error
+    assert [-1, -2, -4] == amounts(preview(text, f"{SELECT_CHF} --ignore-columns Ccy"))
 
 
 def test_another_currency_column_selects_no_amount_with_a_foreign_code(preview):
@@ -564,8 +615,8 @@ def test_whole_number_in_the_title_of_a_sheet_is_a_balance(preview_sheet):
 
 
 @pytest.mark.parametrize("code", ["USD", "CHF"])
-def test_number_format_of_a_foreign_fee_gets_a_warning(code, preview_sheet):
+def test_number_format_of_a_foreign_fee_is_a_question(code, preview_sheet):
     rows = [("Date", "Amount", "Fee"), ("2026-03-01", (-5.5, "CHF"), (0.3, code))]
     result = preview_sheet(rows, "--fee Fee")
-    assert 0 == result.code, result.stderr
+    assert (ExitCode.INPUT if code == "USD" else 0) == result.code
     assert (code == "USD") == ("column 'Fee' gives the currency" in result.stderr)

@@ -52,7 +52,6 @@ def test_camt_pages_are_joined_by_their_balances(balances):
     table = read(third + first + second)
     assert ([(5, 35)], True, []) == (table.periods, table.is_confirmed, table.warnings)
     assert 3 == len(set(ids(first + second + third)))
-    assert "only some pages" in read(first).warnings[0]
     with pytest.raises(TableError, match="missing or repeated"):
         opened(first + third)
 
@@ -87,7 +86,13 @@ def test_every_booked_balance_is_checked(content):
 def test_mt940_entry_falls_into_its_statement(first, last, dates, expected):
     content = swift(f"F:C{first}EUR1,", f"F:C{last}EUR2,", f":61:{dates}C1,NTRFNONREF")
     assert [(expected,)] == values(content, "date")
-    assert (dates == "251120") == bool(read(content).warnings)
+
+
+@pytest.mark.parametrize("rest", ["//1001", " //1001", "", "\r"])
+def test_mt940_entry_needs_no_transaction_type(rest):
+    content = swift("F:C260301NGN500,", "F:C260303NGN250,50", f":61:2603030303DN249,50{rest}")
+    assert [("2026-03-03", "-249.50")] == values(content, "date", "amount")
+    assert ("1001" in rest) == ("1001" in str(list(opened(content).read())))
 
 
 def test_statements_are_ordered_by_their_own_dates_and_numbers():
@@ -97,7 +102,6 @@ def test_statements_are_ordered_by_their_own_dates_and_numbers():
         + swift("F:C260101EUR1,", "F:C260302EUR2,", ":61:260302C1,NTRF", number="99")
     )
     assert ([(1, 4)], ("2026-01-02", "2026-03-05")) == (table.periods, table.days)
-    assert "dated 2026-02-01, outside the period" in table.warnings[0]
 
 
 @pytest.mark.parametrize(
@@ -132,7 +136,6 @@ def test_camt_keeps_the_references_of_every_payment():
 
 def test_a_large_batch_fits_into_a_transaction():
     assert 1 == len(ids(batch(3_000)))
-    assert "the remittance is cut" in read(batch(3_000)).warnings[0]
 
 
 def typed(kind):

@@ -66,7 +66,9 @@ def test_row_that_was_imported_without_its_description_stays_known(books, ids):
 def test_description_does_not_change_the_keys_of_a_reconciliation(books):
     books.run(CARD, OWN)
     reports = [
-        books.run(CARD, f"--account @bank --json {memo}", verb="reconcile").documents[0]["items"]
+        books.run(
+            CARD, f"--account @bank --json --no-confirm-amounts {memo}", verb="reconcile"
+        ).documents[0]["items"]
         for memo in ("", "--memo Memo")
     ]
     assert reports[0] == reports[1] != []
@@ -75,7 +77,7 @@ def test_description_does_not_change_the_keys_of_a_reconciliation(books):
 def test_line_matches_its_import_by_the_description(books):
     text = "Date,Memo,Description,Amount,Coupon\n2026-03-02,,Order,-1.50,SPRING"
     books.run(text, OWN)
-    books.run(text, "--account @bank --confirm-amounts", verb="reconcile")
+    books.run(text, "--account @bank", verb="reconcile")
 
 
 def test_empty_cell_does_not_hide_a_second_account(books):
@@ -134,15 +136,15 @@ def test_equal_transfer_is_new_only_in_the_same_accounts_statement(books):
 
 
 @pytest.mark.parametrize("other", ["bank", "unsorted"])
-def test_statement_without_its_key_causes_only_a_warning(books, monkeypatch, other):
+def test_statement_without_its_key_stops_the_other_statement(books, monkeypatch, other):
     with monkeypatch.context() as patch:
         patch.setattr(transfer_recording, "STATEMENT_KEY", "lacking in version 0.9.0")
         books.statement("bank", [(1, -7, "fees"), (2, -50, "savings"), (3, -70, "savings")])
     rows = [(4, 50, other), (5, 70, other), (6, 1, "interest")]
-    assert "`--skip-rows 2,3`" in books.statement("savings", rows).stderr
-    assert 241 == books.balance("savings")
-    books.statement("savings", rows, "--undo --yes")
-    assert "warning" not in books.statement("savings", rows, "--skip-rows 2,3").stderr
+    assert (
+        "`--skip-rows 2,3`" in books.statement("savings", rows, code=ExitCode.ALREADY_THERE).stderr
+    )
+    assert "" == books.statement("savings", rows, "--skip-rows 2,3").stderr
     assert 121 == books.balance("savings")
 
 
@@ -151,8 +153,8 @@ def test_advice_about_a_statement_without_its_key_keeps_the_skipped_rows(books, 
         patch.setattr(transfer_recording, "STATEMENT_KEY", "lacking in version 0.9.0")
         books.statement("bank", [(1, -7, "fees"), (2, -50, "savings")])
     rows = [(3, 9, "interest"), (4, 50, "bank"), (6, 1, "interest")]
-    warned = books.statement("savings", rows, "--skip-rows 2 --dry-run")
-    assert "`--skip-rows 2,3`" in warned.stderr
+    stopped = books.statement("savings", rows, "--skip-rows 2 --dry-run", ExitCode.ALREADY_THERE)
+    assert "`--skip-rows 2,3`" in stopped.stderr
     books.statement("savings", rows, "--skip-rows 2 --skip-rows 2,3")
     assert 51 == books.balance("savings")
 
@@ -163,7 +165,7 @@ def test_advice_about_a_statement_without_its_key_covers_running_balances(books,
         books.statement("other", [(1, -7, "fees"), (2, -50, "bank")])
     text = "Date,Amount,Balance\n2026-03-04,50.00,50.00\n2026-03-05,-1.50,48.50"
     advice = "--skip-rows 2 --balance none"
-    assert f"`{advice}`" in books.run(text, OWN, ExitCode.INPUT).stderr
+    assert f"`{advice}`" in books.run(text, OWN, ExitCode.ALREADY_THERE).stderr
     answer = "--ignore-columns Balance"
     assert f"`{answer}`" in books.run(text, f"{OWN} {advice}", ExitCode.INPUT).stderr
     books.run(text, f"{OWN} {advice} {answer}")
@@ -171,13 +173,15 @@ def test_advice_about_a_statement_without_its_key_covers_running_balances(books,
 
 
 @pytest.mark.parametrize("similar", ["", "--similar skip"])
-def test_statement_after_a_list_records_payments_of_the_same_price(books, similar):
+def test_statement_after_a_list_asks_about_payments_of_the_same_price(books, similar):
     past = [f"2026-03-{day},@other,@bank,9.99,Customer {day}" for day in (29, 30, 31)]
     stall = "2026-03-15,@other,@cash,20.50,Market stall"
-    books.run("\n".join(["date,from,to,amount,memo", stall, *past]), "")
+    books.run("\n".join(["date,from,to,amount,memo", stall, *past]), "--floor none")
     new = [f"2026-04-0{day},Customer {day},9.99" for day in (1, 2, 3)]
     rows = ["Date,Description,Amount", *new, "2026-04-09,Refund,-3.50", "2026-04-10,Gift,-1.25"]
-    books.run("\n".join(rows), f"{OWN} {similar}")
+    stopped = books.run("\n".join(rows), f"{OWN} {similar}", ExitCode.ALREADY_THERE)
+    assert "`--keep-rows 2,3,4`" in stopped.stderr
+    books.run("\n".join(rows), f"{OWN} {similar} --keep-rows 2,3,4")
     assert Decimal("55.19") == books.balance()
 
 

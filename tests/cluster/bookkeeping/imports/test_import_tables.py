@@ -340,7 +340,7 @@ def test_preview_shows_mapping_rows_counts_period_and_sums(dry_run, tmp_path):
     ] == lines[-4:]
     offline = ("--node", f"http://{NOWHERE}", "--timeout", "0.1")
     result = run("submit", "--file", tmp_path / "table.csv", "--dry-run", *BANK, *offline)
-    assert 0 == result.code
+    assert ExitCode.UNREACHABLE == result.code
     assert "8 transactions, not compared with the ledger" in result.stdout
     assert "sum: -10.50 EUR, 5000 JPY" in result.stdout
 

@@ -185,7 +185,7 @@ class Controller:
         self._has_imported = False
         self._write_statement(first)
         self._options = ["--from", first, "--to", self._last, *self._previous]
-        self._options += ["--confirm-amounts"] * self._confirms
+        self._options += ["--confirm-amounts" if self._confirms else "--no-confirm-amounts"]
         report, rows = self._reconcile()
         self._check_named(report)
         self._check_reused_notes(first, rows)

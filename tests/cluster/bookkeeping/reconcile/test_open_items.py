@@ -184,10 +184,11 @@ def test_a_workbook_prints_the_statements_name_the_payer_and_the_rejected_amount
 
 
 @pytest.mark.parametrize("options", ["", "-o all.csv"])
-def test_a_match_by_amount_is_always_printed(bank, options):
+def test_a_match_by_amount_waits_by_default_and_is_always_printed(bank, options):
     bank.record(("03-17", -250, "PO-49530"))
     bank.lines.append(("03-20", -250, "Unknown Ltd mandate M-7731"))
-    assert "Unknown Ltd" in bank.run(f"{MARCH} {options}").stdout
+    assert ["ambiguous"] == statuses(bank.report(MARCH, DIFFERS))
+    assert "Unknown Ltd" in bank.run(f"{MARCH} --no-confirm-amounts {options}").stdout
 
 
 @pytest.mark.parametrize("rejected", ["Stranger", "PO-1"])
@@ -196,7 +197,7 @@ def test_a_rejection_does_not_apply_to_an_entry_that_is_recorded_later(bank, rej
     bank.lines.append(("03-20", -250, "Stranger"))
     bank.report(MARCH, DIFFERS)
     assert [] == bank.offered()
-    options = f"{MARCH} {bank.decide({rejected: 'reject'})}"
+    options = f"{MARCH} --no-confirm-amounts {bank.decide({rejected: 'reject'})}"
     assert ["bank_only", "ledger_only"] == statuses(bank.report(options, DIFFERS))
     bank.record(("03-20", -250, "BY-HAND"))
     assert ["ledger_only", "matched"] == statuses(bank.report(options, DIFFERS))

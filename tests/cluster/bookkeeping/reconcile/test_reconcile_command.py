@@ -119,23 +119,23 @@ def test_import_stops_at_the_payments_of_another_writer(served, command, bank, s
     assert f"{len(rows)} recorded" in command(f"{importing(bank)} --similar record").stdout
 
 
-def test_a_chance_match_and_earlier_imports_do_not_stop_an_import(served, command, bank):
+def test_a_single_match_stops_an_import_but_earlier_imports_do_not(served, command, bank):
     record(served, bank, [(2, 80, None)])
     rows = [(3, -4, "Coffee"), (3, -9, "Lunch"), (4, 31, "Sale")]
     save([*rows, (4, 80, "Sale")])
-    assert "possible duplicate in row 5" in command(importing(bank)).stdout
+    assert "`--keep-rows 5`" in command(importing(bank), ExitCode.ALREADY_THERE).stderr
+    assert "4 recorded" in command(f"{importing(bank)} --keep-rows 5").stdout
     save(rows, delay=3)
     assert "3 recorded" in command(importing(bank)).stdout
 
 
-def test_one_equal_amount_on_the_same_day_stops_only_with_further_evidence(served, command, bank):
+def test_one_equal_amount_on_the_same_day_stops_an_import(served, command, bank):
     record(served, bank, [(2, 80, None)], sign=1)
     Path("may.csv").write_text("Date,Text,Amount,Balance\n2026-05-02,Sale,+80.00,80.00")
     assert "--similar skip" in command(importing(bank), ExitCode.ALREADY_THERE).stderr
     save([(1, 80, "Sale"), (2, -4, "Fee")])
-    result = command(importing(bank)).stdout
-    assert "possible duplicate in row 2" in result
-    assert "2 recorded" in result
+    assert "nearly matches" in command(importing(bank), ExitCode.ALREADY_THERE).stderr
+    assert "2 recorded" in command(f"{importing(bank)} --similar record").stdout
     command(f"transfer {bank} {bank}:other 7 EUR --date 2026-05-21 --memo Rent")
     for row in ((2, -4, "The fee in another format"), (20, -7, "Rent")):
         save([row])

@@ -41,7 +41,7 @@ def run_case(steps, account, totals, warning):
             before = asyncio.run(_daily_totals(ledger, account)) if output else {}
             old_key = patch.object(transfer_recording, "STATEMENT_KEY", "unknown", create=True)
             with old_key if is_from_0_9 else nullcontext():
-                words = ["import", str(file), "--open-accounts", *options]
+                words = ["import", str(file), "--open-accounts", "--floor", "none", *options]
                 result = typer.testing.CliRunner().invoke(app, words, catch_exceptions=False)
             output += result.output
             if result.exit_code:

@@ -1,0 +1,93 @@
+"""The defaults of `import` open no unlimited wallet, leak no column and hide no failure."""
+
+import pytest
+
+from bitnexus.cluster.errors import ExitCode
+from tests.cluster.bookkeeping.imports.bank_files import ENTRIES, ofx
+from tests.node.books_stage import served_books
+from tests.node.cli_stage import run
+from tests.node.nowhere import NOWHERE
+from tests.support.loop_thread import LoopThread
+
+STATEMENT = "Date,Text,Amount,Currency\n2026-03-02,Fee,-4.50,EUR\n"
+ACCOUNTS = ("--account", "bank", "--counter-account", "fees", "--open-accounts")
+
+
+@pytest.fixture
+def file(tmp_path):
+    return tmp_path / "rows.csv"
+
+
+@pytest.mark.parametrize(("floor", "expected"), [("0", 0), ("none", None)])
+def test_list_opens_accounts_only_with_a_stated_floor(floor, expected, served, command, file):
+    bank, ada, _ = served.open()
+    file.write_text(f"from,to,amount,currency,date\n{bank},{ada}:new,1.50,EUR,2026-03-02\n")
+    line = f"import {file} --open-accounts"
+    for options in ("", "--dry-run"):
+        assert "`--floor 0`" in command(f"{line} {options}", ExitCode.INPUT).stderr
+    command(f"{line} --floor {floor}")
+    command(f"{line} --rest")  # A resumed import opens nothing.
+    with served.ledger() as ledger:
+        assert expected == ledger.account(f"{ada}:new").floor
+
+
+def test_statement_needs_no_floor_and_no_decision_about_ids(command, file):
+    file.write_text("id,Date,Amount,Currency\nfee-1,2026-03-02,-4.50,EUR\n")
+    result = command(f"import {file} --account giro --counter-account giro:fees --open-accounts")
+    assert "opened giro in EUR without a floor" in result.stdout
+    assert "" == result.stderr
+
+
+def test_ignored_columns_are_not_recorded_and_keep_the_rows_known(served, command, file):
+    bank, ada, _ = served.open()
+    header = "from,to,amount,currency,date,IBAN,Description,Note,Order"
+    file.write_text(f"{header}\n{bank},{ada},1.50,EUR,2026-03-02,DE02,,fraud,A-7\n")
+    line = f"import {file} --ignore-columns IBAN,Note"
+    transfer = command(f"{line} --json").document["transfer"]
+    assert {"Order", "bitnexus_import"} == transfer["metadata"].keys()
+    assert "fraud" not in str(transfer)
+    command(f"import {file}", ExitCode.ALREADY_THERE)
+    assert "1 reversed" in command(f"import {file} --undo --yes").stdout
+    command(f"import {file}")  # records the columns, as 0.12.0 did
+    command(line, ExitCode.ALREADY_THERE)
+    assert "1 reversed" in command(f"{line} --undo --yes").stdout
+
+
+@pytest.mark.parametrize("days", [("13 03 2026", "4 3 2026"), ("2026 03 13", "2026 03 04 10:30")])
+def test_dates_can_have_spaces(days, command, file):
+    file.write_text("Date,Amount,Currency\n" + "".join(f"{day},-1.50,PLN\n" for day in days))
+    line = f"import {file} --account pl --counter-account pl:fees --open-accounts --dry-run --json"
+    assert ["2026-03-13", "2026-03-04"] == [row["date"] for row in command(line).documents]
+
+
+@pytest.mark.parametrize(
+    ("answer", "count"), [("--keep-rows 2", 2), ("--skip-rows 2 --balance none", 1)]
+)
+def test_repeated_ofx_entry_is_a_question(answer, count, command, file):
+    file.write_text(ofx(ENTRIES[:1] * 2))
+    line = f"import {file} --account ofx{count} --counter-account ofx:other --open-accounts"
+    assert f"`{answer}`" in command(line, ExitCode.INPUT).stderr
+    opening = "--opening-from ofx:equity" if count > 1 else ""
+    assert f"{count} recorded" in command(f"{line} {answer} {opening}").stdout
+
+
+@pytest.mark.parametrize("output", [(), ("--json",)])
+def test_dry_run_without_a_node_fails_after_its_preview(output, file):
+    file.write_text(STATEMENT)
+    nowhere = ("--node", f"http://{NOWHERE}", "--timeout", "0.01")
+    result = run("import", file, *ACCOUNTS, "--dry-run", *nowhere, *output)
+    assert ExitCode.UNREACHABLE == result.code
+    assert "4.50" in result.stdout
+    assert "dry run: nothing was recorded" not in result.stdout
+
+
+def test_dry_run_fails_like_the_import_on_a_chain_of_format_1(file, tmp_path):
+    file.write_text(STATEMENT)
+    with LoopThread() as thread:
+        books = thread.enter(served_books(tmp_path, initial_chain_format=1))
+        environment = {"BITNEXUS_NODES": books.url, "BITNEXUS_TOKEN": books.tokens["admin"]}
+        dry = run("import", file, *ACCOUNTS, "--dry-run", env=environment)
+        real = run("import", file, *ACCOUNTS, env=environment)
+    assert 0 != real.code
+    assert real.code == dry.code
+    assert "`bitnexus cluster upgrade`" in dry.error
