@@ -376,7 +376,7 @@ class Salvage:
             for meta, marker in zip(metas, in_use, strict=True)
         ]
         committed = [meta.transaction for meta in metas]
-        if not _are_in_a_row(written) and _are_in_a_row(committed):
+        if len(metas) == 1 or (not _are_in_a_row(written) and _are_in_a_row(committed)):
             written = committed  # a meta page leads to a stale marker
         later = [number + step for number in written for step in (1, 2) if number + step in strays]
         if later and max(later) > max(written):

@@ -78,12 +78,12 @@ def test_a_misdirected_page_of_the_last_write_loses_no_write(base, seed):
     assert search(ChainTrial(saved, is_large=True), faults).violations == []
 
 
-@pytest.mark.parametrize("seed", [0, 3, 7])
+@pytest.mark.parametrize("seed", [3, 7, 8])
 def test_a_page_that_lands_on_a_meta_page_loses_no_write(base, seed):
-    """That page can have the only marker of a write by 0.12.0."""
+    """That page can have the only marker of 0.12.0, or leave a stale marker in its place."""
     saved = SavedChain(base, seed)
     leaves = [page for page, place in saved.file.places.items() if place == "leaf"]
-    faults = [saved.file.misdirect(page, newer_meta_page(saved)) for page in leaves]
+    faults = [saved.file.misdirect(page, meta) for page in leaves for meta in (0, 1)]
     findings = search(ChainTrial(saved, is_large=True), faults)
     assert findings.violations == []
     assert "refused" not in outcomes_of(findings)
