@@ -16,7 +16,7 @@ from bitnexus.node.keys.access import unsaved_client
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.token_types import BookingDays, booking_limit
 from bitnexus.node.runtime.loop import MICROS_PER_SECOND
-from bitnexus.node.testing.transport import URL, MemoryCluster, MemoryNodes, Token
+from bitnexus.node.testing.transport import MemoryCluster, MemoryNodes, Token
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -105,7 +105,8 @@ class AsyncMemoryLedger(LedgerClient):
     def _attach(self, cluster: MemoryCluster, token: Token, signer: SignerLike) -> None:
         # Every setting is explicit, so that the BITNEXUS_* variables have no effect.
         own = cluster.node.cluster_id
-        super().__init__(URL, token=token.text, cluster_id=own, incarnation=own, signer=signer)
+        unused = "http://localhost"  # accepts a token. `MemoryNodes` replaces its transport.
+        super().__init__(unused, token=token.text, cluster_id=own, incarnation=own, signer=signer)
         self._cluster = cluster
         self._nodes = MemoryNodes(
             cluster, token, self._pin, attempt_timeout_s=DEFAULT_ATTEMPT_TIMEOUT_S
