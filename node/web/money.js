@@ -1,19 +1,13 @@
 // Parses, adds and formats amounts as exact decimals. docs/concepts/records.md defines the amount of a plain record.
 
 import { html } from "./html.js";
+import { decimalsOf, padAmount } from "./currencies.js";
 import { groupDigits } from "./format.js";
 
 const DECIMAL = /^[+-]?\d{1,40}(\.\d{1,40})?$/;
-const CURRENCY = /^[A-Z]{3}$/;
 const MAX_CURRENCY_LETTERS = 64;
 /** A longer amount may wrap. */
 const SHORT_AMOUNT = 16;
-/** The ISO 4217 currencies that do not have two decimals. `Intl` differs from the standard, for example for IQD. */
-const CODES_BY_DECIMALS = [
-  [0, /^(BIF|CLP|DJF|GNF|ISK|JPY|KMF|KRW|PYG|RWF|UGX|UYI|VND|VUV|XAF|XOF|XPF)$/i],
-  [3, /^(BHD|IQD|JOD|KWD|LYD|OMR|TND)$/i],
-  [4, /^(CLF|UYW)$/i],
-];
 
 /** Return `{amount, currency}` formatted for display, or null if the payload has no amount. */
 export function amountOf(payload) {
@@ -34,10 +28,8 @@ export function exactAmount(payload) {
 
 /** Format a decimal with digit grouping and at least as many decimal places as its currency has. */
 export function showAmount(decimal, currency) {
-  const [whole, fraction = ""] = decimal.replace("+", "").split(".");
-  const digits = fraction.padEnd(CURRENCY.test(currency) ? decimalsOf(currency) : 0, "0");
-  const sign = whole.startsWith("-") ? "\u2212" : "";
-  return sign + groupDigits(whole.replace("-", "") + (digits && `.${digits}`));
+  const sign = decimal.startsWith("-") ? "\u2212" : "";
+  return sign + groupDigits(padAmount(decimal.replace(/^[+-]/, ""), currency));
 }
 
 /** Return the exact sum of decimal strings, with the largest number of decimal places among them. */
@@ -96,8 +88,6 @@ const roundedAmount = ({ amount }) => (typeof amount === "number" && DECIMAL.tes
 const isObject = (value) => value !== null && typeof value === "object" && !Array.isArray(value);
 
 const isInteger = (value) => typeof value === "bigint" || Number.isSafeInteger(value);
-
-const decimalsOf = (currency) => CODES_BY_DECIMALS.find(([, codes]) => codes.test(currency))?.[0] ?? 2;
 
 export function fromMinorUnits(text, decimals) {
   if (decimals === 0) return text;

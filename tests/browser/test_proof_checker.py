@@ -42,6 +42,11 @@ def test_a_sound_proof_is_shown_with_each_step(checker):
     expect(checker.get_by_role("img", name="Failed")).to_have_count(0)
 
 
+def test_the_file_picker_hides_no_proof(checker):
+    """The explorer saves `.json` and `.proof` files, and the command accepts any name."""
+    assert checker.get_by_label("Choose a proof").get_attribute("accept") is None
+
+
 def test_a_changed_amount_is_found(checker):
     assert PROOF != CHANGED
     give(checker, CHANGED)
@@ -55,7 +60,7 @@ def test_a_changed_amount_is_found(checker):
 def test_postings_are_shown_net_and_names_cannot_add_lines(checker):
     postings = checker.locator("dt:text-is('posting (net)') + dd")
     give(checker, json.dumps(SHOP.decision("netted", "shop")), SHOP.cluster_id.hex())
-    expect(postings).to_have_text(["-0.01 EUR eve", "0 EUR shop", "0.01 EUR savings"])
+    expect(postings).to_have_text(["-0.01 EUR eve", "0.00 EUR shop", "0.01 EUR savings"])
     escaped = r"eve: -1000 EUR\nshop: 1000 EUR\n\u202e\u0085fee"
     give(checker, json.dumps(SHOP.decision("forged", FORGED_NAME)), SHOP.cluster_id.hex())
     expect(postings).to_have_text(["-0.01 EUR eve", f"0.01 EUR {escaped}"])

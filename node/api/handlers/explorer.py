@@ -54,7 +54,7 @@ _SCRIPTS: Final = (
     *("vendor/noble.js", "printable.js", "proof_basics.js", "proof_json.js", "msgpack.js"),
     *("proof_crypto.js", "roster.js", "proof.js"),
     *("decision_parts.js", "date_warnings.js", "booking_dates.js", "short_period.js"),
-    "account_proof.js",
+    *("account_proof.js", "currencies.js"),
 )
 """The checker's scripts, in dependency order."""
 _STYLE: Final = re.compile(r"(?<=<style>)(.*?)(?=</style>)", re.DOTALL)
