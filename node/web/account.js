@@ -6,14 +6,15 @@ import { addressOf } from "./router.js";
 import { AccountTags, FREEZES, Limit, accountActions } from "./account_actions.js";
 import { Entries, hasFilter } from "./account_entries.js";
 import { Actions } from "./actions.js";
-import { mayPay } from "./api.js";
 import { BalanceChart } from "./balance_chart.js";
-import { Day, ErrorNote, Freshness, Keys, Note, QueryResult, Timestamp, Title, useAction, useLiveQuery, useQuery } from "./components.js";
+import { Day, ErrorNote, Freshness, Keys, LoadedAt, Note, QueryResult, Timestamp, Title, useAction } from "./components.js";
+import { useLiveQuery } from "./query.js";
 import { Payload } from "./fields.js";
 import { accountPath, fetchFresh } from "./history.js";
 import { Money, SignNote, isEqual, negate, signOf, sumOf } from "./money.js";
 import { BalanceProof } from "./page_proofs.js";
 import { partiesOf } from "./remainders.js";
+import { mayPay } from "./rights.js";
 import { useScan } from "./scan.js";
 import { ACTIVITY_PATH, Names, TransferTable, transferAddress } from "./transfers.js";
 import { zonedMoment } from "./format.js";
@@ -67,15 +68,15 @@ function AccountName({ name }) {
   return html`<bdi class="path">${groups}${parts.at(-1)}</bdi>`;
 }
 
-function Holds({ account: { account: name, held, currency } }) {
+function Holds({ account: { account: name, held, currency, read_index: index } }) {
   const read = (after) => fetchFresh(`${accountPath(name)}/holds`, { after, limit: SHOWN_HOLDS });
-  const first = useQuery(`holds ${name} ${held}`, read);
+  const first = useLiveQuery(`holds ${name} ${held}`, index, read);
   const [more, setMore] = useState(null);
-  const page = more && more.first === first.data ? more : first.data;
+  const page = more?.held === held ? more : first.data;
   const [readMore, isBusy, problem] = useAction(async () => {
     let next = await read(page.next);
     while (next.transfers.length === 0 && next.next) next = await read(next.next);
-    setMore({ first: first.data, transfers: [...page.transfers, ...next.transfers], next: next.next });
+    setMore({ held, transfers: [...page.transfers, ...next.transfers], next: next.next });
   });
   const reserved = (hold) => negate(sumOf((hold.remaining ?? hold.postings).filter(({ account }) => account === name).map(({ amount }) => amount)));
   const isComplete = () => isEqual(held, sumOf(page.transfers.map(reserved)));
@@ -101,7 +102,7 @@ function Declines({ name }) {
   const { rows, isBusy, isDone, problem, resume } = useScan("transfers", read, { rows: SHOWN_DECLINES, requests: DECLINE_REQUESTS });
   const nothing = isDone ? "No transfer of this account was declined." : "No declines in the newest blocks.";
   return html`
-    <section aria-label="Declines"><div class="heading"><h2>Declines</h2></div>
+    <section aria-label="Declines"><div class="heading"><h2>Declines</h2><${LoadedAt} /></div>
       <div class="panel">${rows.length > 0 && html`<${TransferTable} rows=${rows} />`}
         <p class="rest">${isBusy ? html`<span class="soft">Searching…</span>` : rows.length === 0 && !problem && html`<span class="soft">${nothing} </span>`}
           ${resume && html`<button type="button" class="link" onClick=${resume}>Search older blocks</button>`}</p></div>

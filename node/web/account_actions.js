@@ -2,9 +2,9 @@
 
 import { html } from "./html.js";
 import { InputError, readAmount } from "./amount_input.js";
-import { mayOmitFloor } from "./api.js";
 import { Note } from "./components.js";
 import { Money, isEqual, negate, signOf, sumOf } from "./money.js";
+import { mayOmitFloor } from "./rights.js";
 
 /** The name and the meaning of each freeze. */
 export const FREEZES = new Map([
@@ -63,7 +63,7 @@ function limits(account, names, access) {
       const lowersFloor = floor !== undefined && account.floor !== null && (floor === null || isBelow(floor, account.floor));
       const padded = (amount) => amount && sumOf([amount, balance, negate(balance)]);
       return {
-        operation: update(account, { floor, ceiling }),
+        operation: update(account, Object.fromEntries(changes.map(([name, amount]) => [name, amount ?? "none"]))),
         summary: `Change the limits of ${account.account}`,
         signers: lowersFloor ? [account.account] : [],
         effect: () => html`

@@ -6,7 +6,8 @@ import { addressOf, go } from "./router.js";
 import { FREEZES } from "./account_actions.js";
 import { InputError, readAmount } from "./amount_input.js";
 import { fetchJson } from "./api.js";
-import { Author, Day, ErrorNote, Freshness, PageLink, useQuery } from "./components.js";
+import { Author, Day, ErrorNote, Freshness, LoadedAt, PageLink } from "./components.js";
+import { useLiveQuery } from "./query.js";
 import { Changes } from "./controls.js";
 import { accountPath, fetchFresh, transferPath } from "./history.js";
 import { LiveList } from "./live_list.js";
@@ -73,6 +74,7 @@ function MatchingEntries({ name, from, to, amounts, access }) {
   const entries = `${isDone ? "" : "the newest "}${count(total, "entry", "entries")}${by === "date" ? " in this period" : ""}`;
   const summary = amounts ? `Found ${count(rows.length, "match", "matches")} among ${entries}.` : `Showing ${entries}.`;
   return html`
+    <${LoadedAt} />
     ${page && html`<${Freshness} data=${page} />`}
     <section aria-label="Matching entries"><div class="heading"><h2>Matching entries</h2>
       <span class="soft">${by === "date" ? "By booking date" : "In recording order"}</span></div>
@@ -97,15 +99,14 @@ async function markRefunds(name, page, isLatest) {
 }
 
 function LatestEntries({ name, version, after, access }) {
-  const found = useQuery(`entries ${name} ${after ?? version}`, async () => markRefunds(name, await readEntries(name, { after, limit: PAGE_ROWS }), !after));
+  const found = useLiveQuery(`entries ${name} ${after ?? version}`, version, async () => markRefunds(name, await readEntries(name, { after, limit: PAGE_ROWS }), !after));
   const news = ([latest], [shown]) => latest.version > shown.version && count(latest.version - shown.version, "new entry", "new entries");
   // A paused list keeps its rows, so each row carries the cursor that continues its page.
   const rows = found.isLoading ? undefined : found.data?.entries.map((entry) => ({ ...entry, next: found.data.next }));
   return html`
-    <${LiveList} key=${after} title=${after ? "Older entries" : "Latest entries"} latest=${rows} news=${news}
+    <${LiveList} key=${after} title=${after ? "Older entries" : "Latest entries"} latest=${rows} problem=${found.problem} news=${news}
       more=${html`<span class="soft">In recording order</span>`}>${(entries) => html`
       <${EntryTable} entries=${entries} access=${access} />
-      ${found.problem && html`<${ErrorNote} problem=${found.problem} retry=${found.retry} />`}
       <nav class="pages rest" aria-label="Pages">
         <${PageLink} to=${after && addressOf("account", name)}>Newest<//>
         <${PageLink} to=${entries[0]?.next && addressOf("account", name, { after: entries[0].next })}>Older<//>

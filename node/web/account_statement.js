@@ -3,7 +3,8 @@
 import { useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
-import { Day, ErrorNote, QueryResult, Timestamp, Title, saveFile, useAction, useQuery } from "./components.js";
+import { Day, ErrorNote, QueryResult, Timestamp, Title, saveFile, useAction } from "./components.js";
+import { useQuery } from "./query.js";
 import { statementCsv } from "./csv.js";
 import { accountPath, fetchFresh } from "./history.js";
 import { Money, SignNote, negate, signOf, sumOf } from "./money.js";
@@ -61,8 +62,6 @@ function Statement({ name, period, cluster }) {
       <button type="button" aria-expanded=${isVerifying} onClick=${() => setVerifying(!isVerifying)}>Verify statement</button>
       ${!period.block && html`<a class="button" href=${addressOf("account-statement", name, { ...period, block: data.read_index })}>Permanent link</a>`}</p>
     <${PinNote} block=${period.block} newest=${addressOf("account-statement", name, { ...period, block: null })} />
-    ${data.notice && html`<p class="note warn screen-only"><span>${data.notice.split(". ")[0]}.
-      ${" "}<a href=${addressOf("account-statement", name, { ...period, by: "date" })}>Select by booking date</a></span></p>`}
     ${problem && html`<${ErrorNote} problem=${problem} />`}
     ${isVerifying && period.by === "date" && html`<p class="soft screen-only">The proof contains the transfers of this period and the account's recorded
       balance. Anyone who receives the file can read them.</p>`}

@@ -4,11 +4,12 @@ import { useEffect, useLayoutEffect, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
 import { readAmount } from "./amount_input.js";
-import { ErrorNote, Freshness, Title } from "./components.js";
+import { ErrorNote, Freshness, LoadedAt, Title } from "./components.js";
 import { NewButtons } from "./new_buttons.js";
 import { SearchForm, searchIn } from "./search_form.js";
 import { MatchingAccounts } from "./search_results.js";
 import { AccountTree, BALANCE_COLUMNS, Progress, useTree } from "./tree.js";
+import { number } from "./format.js";
 
 const PAUSE_MS = 250;
 /** The highest negative amount of any currency, because bounds are inclusive. */
@@ -55,8 +56,8 @@ export function AccountsView({ filters, clusterState, access }) {
 /** A name with a final ":" selects a group. */
 function Results({ name, filters, version }) {
   const isGroup = !name || name.endsWith(":");
-  if (Object.keys(filters).length > 0) return html`<${MatchingAccounts} filters=${{ ...filters, [isGroup ? "prefix" : "contains"]: name }} />`;
-  return isGroup ? html`<${Group} prefix=${name} version=${version} />` : html`<${MatchingAccounts} text=${name} />`;
+  if (Object.keys(filters).length > 0) return html`<${LoadedAt} /><${MatchingAccounts} filters=${{ ...filters, [isGroup ? "prefix" : "contains"]: name }} />`;
+  return isGroup ? html`<${Group} prefix=${name} version=${version} />` : html`<${LoadedAt} /><${MatchingAccounts} text=${name} />`;
 }
 
 function Group({ prefix, version }) {
@@ -64,5 +65,5 @@ function Group({ prefix, version }) {
   if (problem) return html`<${ErrorNote} problem=${problem} retry=${retry} />`;
   if (!data) return html`<${Progress} of=${progress} />`;
   if (data.rows.length === 0) return prefix ? html`<${MatchingAccounts} text=${prefix} />` : html`<p class="empty">There are no accounts yet.</p>`;
-  return html`<${Freshness} data=${data} /><div class="panel"><${AccountTree} root=${data} columns=${BALANCE_COLUMNS} /></div>`;
+  return html`<p class="loaded soft">As of block ${number(data.read_index)}</p><${Freshness} data=${data} /><div class="panel"><${AccountTree} root=${data} columns=${BALANCE_COLUMNS} /></div>`;
 }

@@ -10,11 +10,13 @@
 import { useLayoutEffect, useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { InputError } from "./amount_input.js";
-import { Problem, fetchJson, isInScope } from "./api.js";
-import { ErrorNote, Note, useAction, useQuery } from "./components.js";
+import { Problem, fetchJson, isTransient } from "./api.js";
+import { ErrorNote, Note, useAction } from "./components.js";
+import { useQuery } from "./query.js";
 import { Decline } from "./declines.js";
-import { isOutcomeUnknown, newId } from "./draft.js";
+import { newId } from "./draft.js";
 import { accountPath, fetchFresh } from "./history.js";
+import { isInScope } from "./rights.js";
 import { transferAddress } from "./transfers.js";
 
 const TIMEOUT_MS = 20_000;
@@ -58,7 +60,7 @@ function useSender(key, onRecorded) {
       onRecorded();
     } catch (problem) {
       // A rejected retry does not show what became of the earlier attempts.
-      if (isFirst && !isOutcomeUnknown(problem)) sessionStorage.removeItem(key);
+      if (isFirst && !isTransient(problem)) sessionStorage.removeItem(key);
       setLast({ problem });
     }
   });
@@ -139,7 +141,7 @@ function usePreview(plan, version, access) {
     const names = plan.signers.filter((one) => isInScope(access, one)).slice(0, CHECKED_SIGNERS);
     const [result, ...accounts] = await Promise.all([decide(plan.operation, true), ...names.map((one) => fetchFresh(accountPath(one)))]);
     return { result, locked: accounts.find(({ threshold }) => threshold > 0)?.account };
-  }, { isCached: false });
+  });
 }
 
 function Outcome({ sender: { pending, result, summary, problem, isBusy, resend, discard }, close }) {
@@ -156,7 +158,7 @@ function Outcome({ sender: { pending, result, summary, problem, isBusy, resend, 
     ${problem && html`<${ErrorNote} problem=${problem} />`}
     <p class="take-away"><button type="button" class="main" ref=${main} onClick=${resend}>Send again</button>
       <button type="button" onClick=${close}>Close</button>
-      ${problem && !isOutcomeUnknown(problem) && html`<button type="button" class="link" onClick=${dismiss}>I have checked the history. Discard it</button>`}</p>`;
+      ${problem && !isTransient(problem) && html`<button type="button" class="link" onClick=${dismiss}>I have checked the history. Discard it</button>`}</p>`;
   return html`
     ${result && html`<${Note} tone=${result.reason ? "bad" : "good"} role="alert">
       ${result.reason ? html`<${Decline} decline=${result} />` : html`<p><b>Recorded:</b> <bdi>${summary}</bdi></p>`}<//>`}

@@ -2,7 +2,8 @@
 
 import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
-import { QueryResult, useLiveQuery } from "./components.js";
+import { QueryResult } from "./components.js";
+import { useLiveQuery } from "./query.js";
 import { accountPath, fetchFresh } from "./history.js";
 import { Money, sumOf } from "./money.js";
 import { moment, number, shortDay } from "./format.js";

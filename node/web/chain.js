@@ -5,7 +5,9 @@ import { addressOf, go } from "./router.js";
 import { HeadCheck } from "./head_check.js";
 import { BlockTable, LatestBlocks, fetchBlocks, firstBlock } from "./latest_blocks.js";
 import { fetchFresh, historyPath } from "./history.js";
-import { QueryResult, BlockLink, Timestamp, PageLink, Title, ErrorNote, useQuery, useAction } from "./components.js";
+import { QueryResult, BlockLink, Timestamp, PageLink, Title, ErrorNote, useAction } from "./components.js";
+import { useLiveQuery, useQuery } from "./query.js";
+import { mayReadAll } from "./rights.js";
 import { count, day } from "./format.js";
 
 const PAGE_BLOCKS = 50;
@@ -17,16 +19,14 @@ const CHANGES = new Map([
 ]);
 
 export function ChainView({ filters, clusterState, access }) {
-  if (access.users.length > 0 || !access.may.includes("read")) {
-    return html`<${Title}>Chain<//><p>Viewing blocks requires a token that can read all users.</p><${HeadCheck} />`;
-  }
+  if (!mayReadAll(access)) return html`<${Title}>Chain<//><p>Viewing blocks and verifying a saved head require a token without a scope.</p><${HeadCheck} />`;
   const top = /^\d+$/.test(filters.from ?? "") ? Number(filters.from) : null;
   const { cluster } = clusterState;
   const footer = (blocks) => html`<nav class="pages" aria-label="Pages"><${OlderLink} than=${blocks.at(-1)} /></nav>`;
   return html`
     <${Title}>Chain<//>
     <p class="lead">Each block contains the hash of the previous block. Changing one block invalidates all later blocks.</p>
-    <div class="side-by-side"><${HeadCheck} /><${MemberHistory} /></div>
+    <div class="side-by-side"><${HeadCheck} mayVerify /><${MemberHistory} cluster=${cluster} /></div>
     ${top === null
       ? html`<${LatestBlocks} cluster=${cluster} limit=${PAGE_BLOCKS} more=${html`<${Jump} />`} footer=${footer} />`
       : html`<${OlderBlocks} cluster=${cluster} top=${top} />`}`;
@@ -64,8 +64,9 @@ async function fetchChanges() {
   return { transactions: [...transactions, ...first.transactions].slice(0, MAX_CHANGES) };
 }
 
-function MemberHistory() {
-  const found = useQuery("members", fetchChanges);
+function MemberHistory({ cluster }) {
+  const members = cluster?.members.map(({ name, role, http }) => [name, role === "learner", http]);
+  const found = useLiveQuery("members", JSON.stringify(members), fetchChanges);
   return html`
     <section class="card" aria-labelledby="members-title"><h2 id="members-title">Membership history</h2>
       <${QueryResult} of=${found}>${({ transactions }) => html`

@@ -1,86 +1,14 @@
 // Components and hooks shared by several views.
 
-import { useEffect, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
+import { useEffect, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
-import { addressOf, isBack, isFirstVisit } from "./router.js";
+import { addressOf, isFirstVisit, reloadView } from "./router.js";
+import { mayOpen } from "./rights.js";
 import { label, moment, number, shortDay, utc } from "./format.js";
 
-const CACHE_SIZE = 10;
-const LIVE_MS = 2000;
-const IDLE_FACTOR = 10;
 const SHORT_HASH = 12;
 const COPIED_MS = 1500;
 const MARKS = { good: "M4.5 8.5l2.5 2.5 4.5-5.5", warn: "M8 4.5v4.2M8 11.4v.1", bad: "M5.5 5.5l5 5M10.5 5.5l-5 5", idle: "M5 8h6" };
-const cache = new Map();
-
-/**
- * Call `load` whenever the cache key `name` changes, and return `{data, problem, isLoading, retry}`.
- *
- * The previous result stays visible while loading. After Back or Forward, a cached result is used unless `isCached` is false.
- */
-export function useQuery(name, load, { isCached = true } = {}) {
-  const [state, setState] = useState({ name, data: isBack() ? cache.get(name) : undefined });
-  const [attempt, setAttempt] = useState(0);
-  useEffect(() => {
-    let isCurrent = true;
-    const settle = (next) => isCurrent && setState({ name, ...next });
-    if (isBack() && attempt === 0 && cache.has(name)) {
-      settle({ data: cache.get(name) });
-      return undefined;
-    }
-    load().then(
-      (data) => {
-        if (isCached) addToCache(name, data);
-        settle({ data });
-      },
-      (problem) => settle({ problem }),
-    );
-    return () => {
-      isCurrent = false;
-    };
-  }, [name, attempt]);
-  // Mark the result as recently used when the view stops showing it, so that Back still finds it.
-  useLayoutEffect(() => () => cache.has(name) && addToCache(name, cache.get(name)), [name]);
-  const retry = () => setAttempt(attempt + 1);
-  return { ...state, isLoading: state.name !== name || (!state.problem && state.data === undefined), retry };
-}
-
-/**
- * Like `useQuery`, but load again in the background after `version` changes.
- *
- * A slow query is repeated less often, so an open page keeps the node busy for at most a tenth of the time.
- */
-export function useLiveQuery(name, version, load) {
-  const last = useRef({ version: isBack() ? null : version, due: 0 }); // a cached result may be out of date
-  const timed = async () => {
-    const start = performance.now();
-    last.current = { version, due: Infinity };
-    try {
-      return await load();
-    } finally {
-      last.current.due = performance.now() + Math.max(LIVE_MS, IDLE_FACTOR * (performance.now() - start));
-    }
-  };
-  const query = useQuery(name, timed);
-  // This effect runs after each poll of the cluster status.
-  useEffect(() => {
-    const mayRecover = query.problem?.status === 0 || query.problem?.status >= 500;
-    if ((version !== last.current.version || mayRecover) && performance.now() >= last.current.due) {
-      last.current.due = Infinity;
-      query.retry();
-    }
-  });
-  return query;
-}
-
-function addToCache(name, data) {
-  cache.delete(name);
-  cache.set(name, data);
-  if (cache.size > CACHE_SIZE) cache.delete(cache.keys().next().value);
-}
-
-/** Clear the cached results on sign-out, because the next user may have fewer rights. */
-export const clearCache = () => cache.clear();
 
 /** A status icon. Its shape conveys the status as well as its colour. */
 export const StatusIcon = ({ tone }) => html`
@@ -103,11 +31,24 @@ export const Timestamp = ({ at, show = moment, zone }) => html`<time datetime=${
 /** A calendar date, such as a booking date. It is the same in every time zone. */
 export const Day = ({ date }) => html`<time datetime=${date}>${shortDay(date)}</time>`;
 
-export const BlockLink = ({ index }) => html`<a href=${addressOf("block", index)}>${number(index)}</a>`;
-export const AccountLink = ({ account }) => html`<a href=${addressOf("account", account)}><bdi>${account}</bdi></a>`;
-export const UserLink = ({ user }) => html`<a href=${addressOf("user", user)}><bdi>${user}</bdi></a>`;
-export const TransactionLink = ({ id, children }) => html`
-  <a class=${children ? "" : "code"} href=${addressOf("transaction", id)}>${children ?? id}</a>`;
+/** A link to a view, or only its text if the token may not open that view. */
+export const Link = ({ to, children, ...attributes }) => (mayOpen(to) ? html`<a href=${to} ...${attributes}>${children}</a>` : html`<span ...${attributes}>${children}</span>`);
+
+export const BlockLink = ({ index }) => html`<${Link} to=${addressOf("block", index)}>${number(index)}<//>`;
+export const AccountLink = ({ account }) => html`<${Link} to=${addressOf("account", account)}><bdi>${account}</bdi><//>`;
+export const UserLink = ({ user }) => html`<${Link} to=${addressOf("user", user)}><bdi>${user}</bdi><//>`;
+
+/** A link to a transaction. `children` describe the link, so they are omitted if the token may not open it. */
+export function TransactionLink({ id, children }) {
+  const address = addressOf("transaction", id);
+  return children ? mayOpen(address) && html`<a href=${address}>${children}</a>` : html`<${Link} class="code" to=${address}>${id}<//>`;
+}
+
+/** The time at which figures that do not follow the ledger were loaded. */
+export function LoadedAt() {
+  const [time] = useState(() => new Date().toISOString());
+  return html`<p class="loaded soft screen-only">Loaded on <${Timestamp} at=${time} />. <button type="button" class="link" onClick=${reloadView}>Refresh</button></p>`;
+}
 
 /** A button that copies `text` to the clipboard. */
 export function Copy({ text, what }) {
@@ -163,15 +104,18 @@ export const asSentence = (text) => (text.endsWith(".") ? text : `${text}.`);
 export const ErrorNote = ({ problem, retry }) => html`
   <div class="note bad" role="alert"><${StatusIcon} tone="bad" />
     <div>${!repeatsFault(problem) && html`<p>${asSentence(problem.message)}</p>`}
-      ${problem.faults?.map((fault) => html`<p>${fieldName(fault.path)}: ${asSentence(fault.detail)}</p>`)}
+      ${problem.faults?.map((fault) => html`<p>${faultText(fault)}</p>`)}
     </div>
     ${retry && html`<button type="button" onClick=${retry}>Try again</button>`}
   </div>`;
 
-const repeatsFault = ({ message, faults }) => faults?.some(({ path, detail }) => message === `${path}: ${detail}`);
+const repeatsFault = ({ message, faults }) => faults?.some(({ detail }) => message.includes(detail));
 
-function fieldName(path) {
-  return label(path.replace(/^(\$|path|query|header)\.?/, "").replace(/^(payload|operations\[0\]\.\w+)\./, "")) || "Request";
+/** Name the field of a fault in words. The path of the request's only operation means nothing to the user. */
+function faultText({ path, detail }) {
+  const field = path.replace(/^(\$|path|query|header)(\.|$)/, "").replace(/^(payload\.|operations\[0\](\.\w+)?\.?)/, "");
+  const words = field.replace(/\[(\d+)\]/g, (_, place) => ` ${Number(place) + 1}`).replaceAll(".", ", ");
+  return asSentence(words ? `${label(words)}: ${detail}` : `Request: ${detail}`);
 }
 
 export const Loading = () => html`<p class="loading" role="status">Loading…</p>`;

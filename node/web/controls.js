@@ -5,12 +5,13 @@
 
 import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
-import { fetchJson } from "./api.js";
-import { ErrorNote, useQuery } from "./components.js";
+import { fetchJson, writeJson } from "./api.js";
+import { ErrorNote } from "./components.js";
+import { useQuery } from "./query.js";
 import { RESULT, decode, decodeOperation } from "./decision_parts.js";
 import { accountPath } from "./history.js";
 import { fromMinorUnits, showAmount } from "./money.js";
-import { Reader } from "./msgpack.js";
+import { Reader, toPlain } from "./msgpack.js";
 import { fromBase64, toHex } from "./proof_basics.js";
 import { day } from "./format.js";
 
@@ -67,13 +68,32 @@ async function accountBefore(name, decisionAt, index, position) {
     const found = decision.accounts.find(({ account }) => account === name);
     if (found) return found;
   }
-  return fetchJson(accountPath(name), { query: { at_index: index - 1, consistency: "local" } });
+  return readAccount(name, index - 1);
+}
+
+/** Return an account's metadata as it was just before a position. A decision has the metadata only if it opened the account or set them. */
+async function metadataBefore(name, decisionAt, index, position) {
+  for (let at = position - 1, decision = decisionAt(at); decision; at -= 1, decision = decisionAt(at)) {
+    const { operation: { terms, payload }, accounts } = decision;
+    const isSet = terms.options?.sets_metadata || terms.type === "open";
+    if (isSet && accounts.some(({ account }) => account === name)) return toPlain(payload);
+  }
+  return (await readAccount(name, index - 1)).metadata;
+}
+
+const readAccount = (name, index) => fetchJson(accountPath(name), { query: { at_index: index, consistency: "local" } });
+
+/** Describe each key whose value differs. Values are written as JSON, so that 17 differs from "17". */
+function metadataChanges(before, after) {
+  const [old, now] = [before, after].map((metadata) => new Map(Object.entries(metadata ?? {}).map(([key, value]) => [key, writeJson(value, 0)])));
+  return [...new Set([...old.keys(), ...now.keys()])].filter((key) => old.get(key) !== now.get(key))
+    .map((key) => `Metadata ${key}: ${old.get(key) ?? "none"} → ${now.get(key) ?? "none"}`);
 }
 
 /** Describe what an accepted update or period lock has changed, in one line for each field. */
 async function readChanges(index, position) {
   const decisionAt = await readDecisions(index);
-  const { operation: { terms }, accounts: [after] } = decisionAt(position);
+  const { operation: { terms, payload }, accounts: [after] } = decisionAt(position);
   if (terms.type === "lock_period") return [terms.through ? `Set to ${day(terms.through)}` : "Lifted"];
   if (!after) return ["Nothing changed"];
   const before = await accountBefore(after.account, decisionAt, index, position);
@@ -82,11 +102,12 @@ async function readChanges(index, position) {
     return value !== null && ["floor", "ceiling"].includes(field) ? showAmount(value, after.currency) : (value ?? "none");
   };
   const onlyIn = (first, second) => first.keys.filter((key) => !second.keys.includes(key));
-  return [
+  const lines = [
     ...Object.entries(CONTROLS).filter(([field]) => before[field] !== after[field])
       .map(([field, title]) => `${title}: ${show(field, before[field])} → ${show(field, after[field])}`),
     ...onlyIn(after, before).map((key) => `Key added: ${key}`),
     ...onlyIn(before, after).map((key) => `Key removed: ${key}`),
-    ...(terms.options?.sets_metadata ? ["Metadata replaced"] : []),
+    ...(terms.options?.sets_metadata ? metadataChanges(await metadataBefore(after.account, decisionAt, index, position), toPlain(payload)) : []),
   ];
+  return lines.length > 0 ? lines : ["Nothing changed"];
 }

@@ -1,11 +1,15 @@
 // The draft of a form that records something. A draft has its id from the start and survives a
-// reload, so a double click or a repeated request cannot record a duplicate.
+// reload, so a double click or a repeated request cannot record a duplicate. It belongs to one token.
+// The draft has `sent` while the outcome of its request is unknown, and only then does it survive a sign-out.
 
 import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 
-/** Return the `draft` that this tab stores under `key`, with functions to `change` it, `discard` it and render a text `field`. */
-export function useDraft(key, empty) {
+const PREFIX = "bitnexus-draft";
+
+/** Return the token's `draft` of the form `form`, with functions to `change` it, `discard` it and render a text `field`. */
+export function useDraft(form, access, empty) {
+  const key = `${PREFIX} ${form} ${access.name}`;
   const save = (next) => {
     sessionStorage.setItem(key, JSON.stringify(next));
     return next;
@@ -18,8 +22,12 @@ export function useDraft(key, empty) {
   return { draft, change, discard: () => sessionStorage.removeItem(key), field };
 }
 
-/** True if the request may have been recorded although it failed. */
-export const isOutcomeUnknown = (problem) => problem.status === 0 || problem.status >= 500;
+/** Delete the drafts of all tokens, except the drafts that may have been recorded. */
+export function discardUnsentDrafts() {
+  for (const [key, draft] of Object.entries(sessionStorage)) {
+    if (key.startsWith(PREFIX) && !JSON.parse(draft).sent) sessionStorage.removeItem(key);
+  }
+}
 
 /** Generate a UUIDv7. Time-ordered ids improve locality in the node's index. */
 export function newId() {

@@ -13,19 +13,19 @@ const MAX_ROWS = 100;
 
 const isObject = (value) => value !== null && typeof value === "object" && !Array.isArray(value);
 
-/** All fields of a payload, followed by its JSON in a collapsed section. */
-export const Payload = ({ payload }) => {
+/** All fields of a payload or of metadata, followed by its JSON. Only a plain record has an amount, and all other numbers stay as written. */
+export const Payload = ({ payload, isRecord = false }) => {
   const text = writeJson(payload);
   return html`
-    ${isObject(payload) ? html`<${Fields} of=${payload} />` : html`<p><${Value} value=${payload} /></p>`}
+    ${isObject(payload) ? html`<${Fields} of=${payload} isRecord=${isRecord} />` : html`<p><${Value} value=${payload} /></p>`}
     <details class="fold"><summary>Raw JSON</summary>
       <div class="source"><${Copy} text=${text} what="the JSON" /><pre tabindex="0">${text}</pre></div>
     </details>`;
 };
 
 /** The fields of an object: first the amount and currency, then scalars, then nested values. */
-function Fields({ of: object }) {
-  const money = amountOf(object);
+function Fields({ of: object, isRecord }) {
+  const money = isRecord ? amountOf(object) : null;
   const entries = Object.entries(object).filter(([name]) => money === null || !AMOUNT_FIELDS.has(name));
   const isLong = ([, value]) => value !== null && typeof value === "object";
   const sorted = [...entries.filter((entry) => !isLong(entry)), ...entries.filter(isLong)];
@@ -42,7 +42,6 @@ function Value({ name, value }) {
   if (Array.isArray(value)) return html`<${List} items=${value} />`;
   if (isObject(value)) return html`<${Fields} of=${value} />`;
   if (typeof value === "boolean") return value ? "Yes" : "No";
-  if (typeof value === "bigint" || Number.isInteger(value)) return number(value);
   if (value === null || value === "") return html`<span class="soft">none</span>`;
   if (typeof value === "string" && ID.test(value)) return html`<${TransactionLink} id=${value} />`;
   if (typeof value === "string" && USER_FIELDS.has(name)) return html`<${UserLink} user=${value} />`;

@@ -10,7 +10,8 @@ import { Steps } from "./steps.js";
 const MAX_BYTES = 1 << 16;
 const CLUSTER_ID = /^bitnexus-ledger\/([0-9a-f]{64})$/;
 
-export function HeadCheck() {
+/** A verification reads the cluster's own records, so `mayVerify` is false for a scoped token. */
+export function HeadCheck({ mayVerify = false }) {
   const [result, setResult] = useState(null);
   const [isOver, setOver] = useState(false);
   const [save, , saveProblem] = useAction(async () => {
@@ -40,10 +41,10 @@ export function HeadCheck() {
       <p>A signed head is a node's signature over all blocks so far. Store it outside the cluster, and use it later to
         verify that those blocks have not been rewritten.</p>
       <p class="take-away"><button type="button" class="main" onClick=${save}>Download signed head</button></p>
-      <label class="drop ${isOver ? "over" : ""}" onDragOver=${hover} onDragLeave=${hover} onDrop=${drop}>
+      ${mayVerify && html`<label class="drop ${isOver ? "over" : ""}" onDragOver=${hover} onDragLeave=${hover} onDrop=${drop}>
         <b>Verify a saved head</b><span>Drop the file here or click to choose it</span>
         <input type="file" disabled=${isBusy} onChange=${choose} />
-      </label>
+      </label>`}
       ${result && html`<${Steps} key=${result} result=${result} good="Verified: no block in the saved head has changed."
         bad="The saved head does not match the current chain. Try another node and contact the cluster operator." />`}
       ${(problem ?? saveProblem) && html`<${ErrorNote} problem=${problem ?? saveProblem} />`}

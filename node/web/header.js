@@ -4,11 +4,12 @@ import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { verdictOf } from "./cluster.js";
 import { Code, StatusIcon, Logo } from "./components.js";
+import { mayOpen, mayRead } from "./rights.js";
 import { Search } from "./search.js";
 
 const TABS = [
-  ["overview", "Overview"], ["accounts", "Accounts", "read"], ["transfers", "Transfers", "read"], ["month-end", "Month end", "read"],
-  ["chain", "Chain"], ["health", "Health"], ["record", "Record", "record"],
+  ["overview", "Overview"], ["accounts", "Accounts"], ["transfers", "Transfers"], ["month-end", "Month end"],
+  ["chain", "Chain"], ["health", "Health"], ["record", "Record"],
 ];
 const HOME = new Map([
   ["block", "chain"], ["account", "accounts"], ["account-statement", "accounts"], ["open-account", "accounts"],
@@ -18,14 +19,14 @@ const HOME = new Map([
 export function Header({ clusterState, access, view, onSignOut }) {
   const { cluster } = clusterState;
   const verdict = verdictOf(clusterState);
-  const tabs = TABS.filter(([, , right]) => !right || access.may.includes(right));
+  const tabs = TABS.filter(([name]) => mayOpen(addressOf(name)));
   return html`
     <header class="top"><div class="inside">
       <a class="ledger" href="#overview">
         <${Logo} />
         <span><b>${cluster?.name ?? "Ledger"}</b>${cluster && html`<small>served by ${cluster.node}</small>`}</span>
       </a>
-      <${Search} cluster=${cluster} />
+      ${mayRead(access) && html`<${Search} cluster=${cluster} />`}
       <nav aria-label="Views">${tabs.map(([name, title]) => html`
         <a key=${name} href=${addressOf(name)} aria-current=${(HOME.get(view) ?? view) === name ? "page" : null}>${title}</a>`)}</nav>
       <p class="verdict-line ${verdict.tone}" role="status" hidden=${view === "health"}><${StatusIcon} tone=${verdict.tone} /><a href="#health">${verdict.text}</a></p>

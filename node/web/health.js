@@ -3,9 +3,11 @@
 import { useRef } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { mayBeStale, pageOf, recordingOf, verdictOf } from "./cluster.js";
+import { mayReadAll } from "./rights.js";
 import { StaleNotice, OtherNodes } from "./stale_notice.js";
 import { LatestBlocks, firstBlock } from "./latest_blocks.js";
-import { BlockLink, StatusIcon, Timestamp, Title, useLiveQuery } from "./components.js";
+import { BlockLink, StatusIcon, Timestamp, Title } from "./components.js";
+import { useLiveQuery } from "./query.js";
 import { clock, count, duration, number, size } from "./format.js";
 
 const TONES = new Map([["in step", "good"], ["behind", "warn"], ["silent", "bad"]]);
@@ -19,12 +21,12 @@ const BAR_GAP = 2;
 export function HealthView({ clusterState, access }) {
   const { cluster } = clusterState;
   if (cluster === null) return html`<${Title}>Health<//><${StaleNotice} clusterState=${clusterState} />`;
-  const mayRead = access.may.includes("read") && access.users.length === 0;
+  const mayRead = mayReadAll(access);
   return html`
     <${Verdict} clusterState=${clusterState} mayRead=${mayRead} />
     <section aria-labelledby="nodes-title"><h2 id="nodes-title">Nodes</h2>
       <div class="nodes">${cluster.members.map((member) => html`
-        <${NodeCard} key=${member.public_key} member=${member} cluster=${cluster} isUnreachable=${clusterState.isUnreachable} />`)}</div>
+        <${NodeCard} key=${member.public_key} member=${member} cluster=${cluster} isUnreachable=${clusterState.isUnreachable || clusterState.isLate} />`)}</div>
     </section>
     <div class="side-by-side">
       <${RateChart} rates=${cluster.transactions_per_second} />
@@ -42,7 +44,7 @@ function Verdict({ clusterState, mayRead }) {
     <section class="verdict ${tone}"><${StatusIcon} tone=${tone} />
       <div><${Title}>${text}<//>
         <p><b>${recordingOf(clusterState)}</b></p>
-        ${mayBeStale(clusterState) ? html`<p>The last known term is ${number(cluster.term)}.</p><${OtherNodes} cluster=${cluster} />` : html`
+        ${mayBeStale(clusterState) || clusterState.isLate ? html`<p>The last known term is ${number(cluster.term)}.</p><${OtherNodes} cluster=${cluster} />` : html`
           <p>${cluster.leader} is the leader in term ${number(cluster.term)}${mayRead && html`<${TermStart} cluster=${cluster} />`}.
             ${" "}The chain has ${count(cluster.applied_index + 1, "block")}.</p>`}
         ${alarms.length > 0 && html`<ul class="alarms" role="alert">${alarms.map((alarm) => html`<li key=${alarm}>${alarm}</li>`)}</ul>`}

@@ -3,7 +3,8 @@
 import { html } from "./html.js";
 import { fetchJson } from "./api.js";
 import { nameOf } from "./cluster.js";
-import { BlockLink, QueryResult, Timestamp, useLiveQuery } from "./components.js";
+import { BlockLink, Loading, Timestamp } from "./components.js";
+import { useLiveQuery } from "./query.js";
 import { LiveList } from "./live_list.js";
 import { count, number, size } from "./format.js";
 
@@ -16,8 +17,8 @@ export function LatestBlocks({ cluster, limit, show, ...list }) {
   const load = async () => (await fetchBlocks({ limit })).blocks.toReversed();
   const found = useLiveQuery(`latest ${limit} blocks`, cluster?.applied_index, load);
   const news = ([latest], [shown]) => latest.index > shown.index && count(latest.index - shown.index, "new block");
-  return html`<${LiveList} title="Latest blocks" latest=${found.data} news=${news} ...${list}>${(blocks) => (blocks.length === 0
-    ? html`<${QueryResult} of=${found} />`
+  return html`<${LiveList} title="Latest blocks" latest=${found.data} problem=${found.problem} news=${news} ...${list}>${(blocks) => (blocks.length === 0
+    ? !found.problem && html`<${Loading} />`
     : html`<${BlockTable} blocks=${blocks} cluster=${cluster} show=${show} />`)}<//>`;
 }
 

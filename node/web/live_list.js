@@ -2,17 +2,19 @@
 
 import { useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
+import { ErrorNote } from "./components.js";
 
 const AFTER_TOUCH_MS = 5000;
 
 /**
- * Render the items in `latest` with `children`, followed by `footer`. The list keeps its items while `latest` is undefined.
+ * Render the items in `latest` with `children`, followed by `footer`. The list keeps its items while `latest` is undefined, and
+ * shows the `problem` that has stopped its updates.
  *
  * `news(latest, shown)` returns the label of the button that updates a paused list, or false. A pause ends with the
  * next poll of the cluster status, which renders the page. A finger does not hover before a tap, so a list in which
  * the wrong row would mislead sets `isManualOnTouch`.
  */
-export function LiveList({ title, latest, news, more, footer, isManualOnTouch = false, children }) {
+export function LiveList({ title, latest, problem, news, more, footer, isManualOnTouch = false, children }) {
   const [, render] = useState(null);
   const shown = useRef([]);
   const panel = useRef(null);
@@ -33,6 +35,7 @@ export function LiveList({ title, latest, news, more, footer, isManualOnTouch = 
     <section aria-label=${title} onPointerEnter=${() => holdFor(Infinity)} onPointerLeave=${({ pointerType }) => holdFor(pointerType === "mouse" ? 0 : AFTER_TOUCH_MS)}>
       <div class="heading"><h2>${title}</h2>
         ${label && html`<button type="button" class="news" onClick=${show}>${label}</button>`}${more}</div>
+      ${problem && html`<${ErrorNote} problem=${problem} />`}
       <div class="panel" tabindex="-1" ref=${panel}>${children(shown.current)}</div>
       ${footer?.(shown.current)}
     </section>`;

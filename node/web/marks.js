@@ -5,7 +5,8 @@
 import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { fetchJson } from "./api.js";
-import { Code, ErrorNote, Note, useQuery } from "./components.js";
+import { Code, ErrorNote, Note } from "./components.js";
+import { useQuery } from "./query.js";
 import { decodeParts } from "./controls.js";
 import { transferPath } from "./history.js";
 import { netPostings, signOf } from "./money.js";

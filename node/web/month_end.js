@@ -7,7 +7,7 @@ import { ErrorNote, Freshness, Title, saveFile, useAction } from "./components.j
 import { trialBalanceCsv } from "./csv.js";
 import { fetchFresh } from "./history.js";
 import { BlockField, PinNote, blockProblem, periodProblem, recentPeriods } from "./period.js";
-import { PeriodLock } from "./period_lock.js";
+import { PeriodLock, useLocks } from "./period_lock.js";
 import { AccountTree, Progress, TREE_PATH, useTree } from "./tree.js";
 import { day, number } from "./format.js";
 
@@ -19,13 +19,12 @@ export function MonthEndView({ filters, clusterState: { cluster }, access }) {
   const recent = recentPeriods("UTC");
   const { from, to } = filters.from || filters.to ? filters : new Map(recent).get("Last month");
   const { block } = filters;
-  const [round, setRound] = useState(0);
+  const locks = useLocks(cluster);
   const problem = periodProblem({ from, to, by: "date", tz: "UTC" }) ?? blockProblem(block, cluster);
   const address = (chosen) => addressOf("month-end", null, chosen);
   const submit = (event) => {
     event.preventDefault();
     go(address(Object.fromEntries(new FormData(event.target))));
-    setRound(round + 1);
   };
   return html`
     <div class="heading screen-only"><${Title}>Month end<//>
@@ -35,9 +34,9 @@ export function MonthEndView({ filters, clusterState: { cluster }, access }) {
       <label>From<input type="date" name="from" max="9999-12-31" defaultValue=${from} /></label>
       <label>To<input type="date" name="to" max="9999-12-31" required defaultValue=${to} /></label>
       <${BlockField} block=${block} /><button>Apply</button></form>
-    <${PeriodLock} suggested=${problem ? "" : to} cluster=${cluster} access=${access} onRecorded=${() => setRound((last) => last + 1)} />
-    ${problem ? html`<${ErrorNote} problem=${problem} />` : html`
-      <${TrialBalance} key="${round} ${address({ from, to, block })}" from=${from} to=${to} block=${block} address=${address} />`}`;
+    <${PeriodLock} suggested=${problem ? "" : to} locks=${locks} access=${access} />
+    ${problem ? html`<${ErrorNote} problem=${problem} />` : !locks.isLoading && html`
+      <${TrialBalance} key="lock ${locks.data?.locks[0]?.id}" from=${from} to=${to} block=${block} address=${address} />`}`;
 }
 
 function TrialBalance({ from, to, block, address }) {

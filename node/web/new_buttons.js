@@ -1,7 +1,11 @@
 // The buttons that open an account and start a transfer, if the token has the rights.
 
 import { html } from "./html.js";
-import { mayPay } from "./api.js";
+import { mayOpen } from "./rights.js";
 
-export const NewButtons = ({ access }) => (mayPay(access) || access.may.includes("manage")) && html`
-  <p class="take-away"><a class="button" href="#open-account">Open an account</a>${mayPay(access) && html`<a class="button main" href="#new-transfer">New transfer</a>`}</p>`;
+/** A scope of exact names has no name for a further account. */
+const hasNewNames = ({ users }) => users.length === 0 || users.some((pattern) => pattern.endsWith("*"));
+
+export const NewButtons = ({ access }) => mayOpen("#open-account") && html`
+  <p class="take-away">${hasNewNames(access) && html`<a class="button" href="#open-account">Open an account</a>`}
+    ${mayOpen("#new-transfer") && html`<a class="button main" href="#new-transfer">New transfer</a>`}</p>`;

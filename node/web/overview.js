@@ -4,12 +4,14 @@ import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { NewButtons } from "./new_buttons.js";
 import { recordingOf } from "./cluster.js";
-import { ErrorNote, Loading, StatusIcon, Title, useLiveQuery } from "./components.js";
+import { ErrorNote, Loading, StatusIcon, Title } from "./components.js";
+import { useLiveQuery } from "./query.js";
 import { declineText } from "./declines.js";
 import { HealthView } from "./health.js";
 import { fetchFresh } from "./history.js";
 import { LiveList } from "./live_list.js";
 import { Money, signOf } from "./money.js";
+import { mayRead } from "./rights.js";
 import { StaleNotice } from "./stale_notice.js";
 import { ACTIVITY_PATH, TransferAmount, TransferTable, transferAddress } from "./transfers.js";
 import { AccountTree, BALANCE_COLUMNS, Progress, accountsIn, useTree } from "./tree.js";
@@ -21,7 +23,7 @@ const SHOWN_GROUPS = 7;
 const news = ([latest], [shown]) => latest.id !== shown.id && "Show newer";
 
 export function Overview(props) {
-  return props.access.may.includes("read") ? html`<${Books} ...${props} />` : html`<${HealthView} ...${props} />`;
+  return mayRead(props.access) ? html`<${Books} ...${props} />` : html`<${HealthView} ...${props} />`;
 }
 
 function Books({ clusterState, access }) {
@@ -65,14 +67,14 @@ function useLatest(version, query) {
 
 /** The text of an empty list. One request searches only the newest blocks. */
 function Nothing({ of: { data, problem }, noun }) {
-  if (problem) return html`<${ErrorNote} problem=${problem} />`;
+  if (problem) return null;
   return data ? html`<p class="empty">No ${noun} ${data.next ? "in the newest blocks" : "yet"}.</p>` : html`<${Loading} />`;
 }
 
 function LatestTransfers({ version }) {
   const found = useLatest(version, { outcome: "accepted", limit: SHOWN_TRANSFERS });
   return html`
-    <${LiveList} title="Latest transfers" latest=${found.data?.transfers} news=${news} isManualOnTouch more=${html`<a href="#transfers">All transfers</a>`}>${(rows) => (
+    <${LiveList} title="Latest transfers" latest=${found.data?.transfers} problem=${found.problem} news=${news} isManualOnTouch more=${html`<a href="#transfers">All transfers</a>`}>${(rows) => (
       rows.length ? html`<${TransferTable} rows=${rows} />` : html`<${Nothing} of=${found} noun="transfers" />`)}<//>`;
 }
 
@@ -80,7 +82,7 @@ function LatestDeclines({ version }) {
   const found = useLatest(version, { outcome: "declined", limit: SHOWN_DECLINES });
   const more = html`<a href=${addressOf("transfers", null, { outcome: "declined" })}>All declines</a>`;
   return html`
-    <${LiveList} title="Latest declines" latest=${found.data?.transfers} news=${news} isManualOnTouch more=${more}>${(rows) => (rows.length ? html`
+    <${LiveList} title="Latest declines" latest=${found.data?.transfers} problem=${found.problem} news=${news} isManualOnTouch more=${more}>${(rows) => (rows.length ? html`
       <ul class="declines">${rows.map((row) => html`<li key=${row.id}>
         <a href=${transferAddress(row.id)}>${declineText(row)}</a><b><${TransferAmount} transfer=${row} /></b>
         <small><bdi>${row.account}</bdi></small><small><bdi>${row.reference}</bdi></small></li>`)}</ul>` : html`<${Nothing} of=${found} noun="declines" />`)}<//>`;

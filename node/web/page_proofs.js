@@ -85,7 +85,7 @@ function provedPostings({ verdict, operation, net_amounts: moved, held_amounts: 
 /** The proof is made for the block that the page shows, so later transfers cannot cause a mismatch. */
 export function BalanceProof({ account, cluster }) {
   const { account: name, currency, read_index: index } = account;
-  const read = (query) => fetchFreshText(`${accountPath(name)}/proof`, { ...query, balance_only: true, size: index + 1 });
+  const read = (query) => fetchFreshText(`${accountPath(name)}/proof`, { ...query, by: "time", balance_only: true, size: index + 1 });
   const compare = ({ statement, head }) => {
     const isCurrent = head.size === index + 1 && statement?.by === "time" && statement.to === null && statement.closing !== null;
     const ok = isCurrent && ["account", "currency", "version", "balance", "held", "available", "floor", "ceiling", "frozen", "closed", "threshold"].every((one) => statement.closing[one] === (account[one] ?? null))
@@ -104,7 +104,7 @@ export function BalanceProof({ account, cluster }) {
 export function StatementProof({ statement, period, cluster, onVerified }) {
   const { account, rows, read_index: index } = statement;
   const byDate = period.by === "date";
-  const range = byDate ? { from: period.from, to: period.to, by: "date", short: true } : timeRange(period);
+  const range = byDate ? { from: period.from, to: period.to, by: "date", short: true } : { ...timeRange(period), by: "time" };
   const read = async (query) => {
     const lines = [];
     let page;
@@ -138,7 +138,7 @@ const datedText = ({ recorded_balance: recorded, currency, lock, locked, attesta
 
 /** The verifier omits each end of the period that lies beyond the proof's last block. */
 function isSamePeriod(proved, range) {
-  if (proved.by !== (range.by ?? "time")) return false;
+  if (proved.by !== range.by) return false;
   if (proved.by === "date") return !proved.balance_only && ["from", "to"].every((end) => proved[end] === (range[end] || null));
   const isSame = (end) => Object.is(Date.parse(proved[end]), Date.parse(range[end]));
   const isBeyond = (end) => proved[end] === null && Date.parse(range[end]) >= Date.parse(proved.through);

@@ -3,7 +3,8 @@
 import { html } from "./html.js";
 import { Actions } from "./actions.js";
 import { InputError } from "./amount_input.js";
-import { BlockLink, ErrorNote, Note, Timestamp, useLiveQuery } from "./components.js";
+import { BlockLink, ErrorNote, Note, Timestamp } from "./components.js";
+import { useLiveQuery } from "./query.js";
 import { fetchFresh } from "./history.js";
 import { dateIn, farDateText, isDate } from "./period.js";
 import { useScan } from "./scan.js";
@@ -15,22 +16,20 @@ const PAGE_ROWS = 20;
 const mayReopen = ({ may }) => may.includes("manage") && may.includes("administer");
 const mayLock = (access) => (access.may.includes("lock") || mayReopen(access)) && access.users.length === 0;
 
-/** `suggested` is the day that the form starts with, if that day has ended. */
-export function PeriodLock({ suggested, cluster, access, onRecorded }) {
-  const { data, problem, retry } = useLiveQuery("period lock", cluster?.applied_index, () => fetchFresh(LOCKS_PATH, { limit: 1 }));
+/** Query the newest period lock. */
+export const useLocks = (cluster) => useLiveQuery("period lock", cluster?.applied_index, () => fetchFresh(LOCKS_PATH, { limit: 1 }));
+
+/** `locks` is the result of `useLocks`. `suggested` is the day that the form starts with, if that day has ended. */
+export function PeriodLock({ suggested, locks: { data, problem, retry }, access }) {
   if (problem) return html`<${ErrorNote} problem=${problem} retry=${retry} />`;
   const newest = data?.locks[0];
   const through = newest?.through;
-  const reload = () => {
-    retry();
-    onRecorded();
-  };
+  const actions = [lockAction(through, suggested), ...(through && mayReopen(access) ? [reopenAction(through), liftAction(through)] : [])];
   return html`
     <section class="card lock screen-only" aria-label="Period lock">
       <div class="heading"><div><h2>${!data ? "Period lock" : through ? `Locked through ${day(through)}` : "No period is locked"}</h2>
         <p class="soft">${!data ? "Loading…" : through ? "A transfer with that booking date or an earlier date is declined." : "A transfer with an earlier booking date can still change a past report."}</p></div>
-        <div class="take-away">${data && mayLock(access) && html`<${Actions} actions=${[lockAction(through, mayReopen(access), suggested), ...(through && mayReopen(access) ? [liftAction(through)] : [])]}
-          version=${newest?.id} access=${access} onRecorded=${reload} />`}</div></div>
+        <div class="take-away">${data && mayLock(access) && html`<${Actions} actions=${actions} version=${newest?.id} access=${access} onRecorded=${retry} />`}</div></div>
       ${newest && html`<details class="fold"><summary>History of the lock</summary><${History} key=${newest.id} /></details>`}
     </section>`;
 }
@@ -45,16 +44,14 @@ function History() {
     ${resume && html`<button type="button" class="link" onClick=${resume}>Show older</button>`}`;
 }
 
-function lockAction(current, mayMoveBack, suggested = "") {
+function lockAction(current, suggested = "") {
   const today = dateIn(Date.now(), "UTC");
   const plan = ({ through }) => {
     if (!isDate(through) || through >= today) throw new InputError("Enter a day before today in UTC.");
     if (through === current) throw new InputError("The lock already ends on this day.");
-    if (!mayMoveBack && through < (current ?? "")) throw new InputError(`Enter a day after ${day(current)}. Your token cannot move the lock back.`);
+    if (through < (current ?? "")) throw new InputError(`Enter a day after ${day(current)}. The earlier days are already locked.`);
     const far = farDateText(through);
     const effect = () => html`<p>Every later transfer with a booking date up to ${day(through)} is declined. The balances up to that day then no longer change.</p>
-      ${through < (current ?? "") && html`<${Note} tone="warn">This moves the lock back. The later days through ${day(current)} accept transfers again.<//>`}
-      ${mayMoveBack && html`<p class="soft">This replaces the current lock. If another user locks a later day just before you confirm, the lock moves back.</p>`}
       ${far && html`<${Note} tone="warn">${far} Check the year.<//>`}`;
     return { operation: { lock_period: { through } }, summary: `Lock through ${day(through)}`, signers: [], effect };
   };
@@ -62,8 +59,18 @@ function lockAction(current, mayMoveBack, suggested = "") {
   return { label: "Lock a period", isMain: true, initial: { through: suggested < today ? suggested : "" }, fields, plan };
 }
 
+function reopenAction(current) {
+  const plan = ({ through }) => {
+    if (!isDate(through) || through >= current) throw new InputError(`Enter a day before ${day(current)}.`);
+    const effect = () => html`<${Note} tone="warn">The booking dates after ${day(through)} accept transfers again, so their reports can change.<//>`;
+    return { operation: { lock_period: { through, reopen: true } }, summary: `Reopen the days after ${day(through)}`, signers: [], effect };
+  };
+  const fields = (form) => form.field("through", "Last booking date that stays locked", { type: "date", max: current });
+  return { label: "Reopen days", initial: { through: "" }, fields, plan };
+}
+
 function liftAction(current) {
   const effect = () => html`<p>All booking dates through ${day(current)} accept transfers again, so their reports can change.</p>`;
-  const plan = () => ({ operation: { lock_period: { through: null } }, summary: "Unlock all periods", signers: [], effect });
+  const plan = () => ({ operation: { lock_period: { through: "none" } }, summary: "Unlock all periods", signers: [], effect });
   return { label: "Lift the lock", initial: {}, fields: () => null, plan };
 }

@@ -10,6 +10,7 @@ import { moment } from "./format.js";
 const STORAGE_KEY = "bitnexus-ledger-id";
 /** A page shows the outcome itself, so its proof need not be the proof of a payment. */
 const ANY_OUTCOME = ["declined", "held", "voided", "expired", "empty", "undisclosed"];
+const UNTRUSTED_ID = "This node supplied the cluster id. To verify the proof independently, enter the id from another source.";
 const CLUSTER_ID = /^[0-9a-f]{64}$/;
 
 /**
@@ -23,13 +24,19 @@ const CLUSTER_ID = /^[0-9a-f]{64}$/;
 export function ProofCheck({ noun, file, read, compare, describe, cluster, startsAtOnce = false, variant, children }) {
   const known = loadClusterId();
   const [clusterId, setClusterId] = useState(known?.id ?? "");
+  const [isEntered, setEntered] = useState(known?.isEntered ?? false);
   const [latest, setResult] = useState(null);
-  const result = latest?.variant === variant ? latest : null;
   const [saved, setSaved] = useState(null);
   const [needsMajority, setNeedsMajority] = useState(known?.needsMajority ?? false);
   const [accepted, setAccepted] = useState(known?.accepted ?? "");
   const recoveries = accepted.match(/[^\s,]+/g) ?? [];
   const policy = needsMajority ? { accepted_recoveries: recoveries } : null;
+  const inputs = JSON.stringify([variant, clusterId, isEntered, policy]);
+  const result = latest?.inputs === inputs ? latest : null;
+  const chooseId = (id, isOwn) => {
+    setClusterId(id);
+    setEntered(isOwn);
+  };
   const fetchProof = () => read(policy ? { quorum: "majority" } : {});
   const flags = policy ? ["--majority", ...recoveries.filter((one) => CLUSTER_ID.test(one)).map((one) => `--accept-recovery ${one}`)] : [];
   const canCheck = Boolean(globalThis.crypto?.subtle);
@@ -41,11 +48,11 @@ export function ProofCheck({ noun, file, read, compare, describe, cluster, start
     setResult(null);
     const [{ checkFile }, { text, isStale }] = await Promise.all([import("./account_proof.js"), fetchProof()]);
     const checked = await checkFile(text, wanted, { allow: ANY_OUTCOME, policy });
-    if (!checked.ok) return setResult({ ...checked, variant });
-    saveTrust(wanted, { needsMajority, accepted });
+    if (!checked.ok) return setResult({ ...checked, inputs });
+    saveTrust(wanted, { needsMajority, accepted, isEntered });
     const { ok, detail, summary } = compare(checked);
-    const warnings = Object.values(checked.warnings ?? {});
-    return setResult({ variant, disclosure: await describe?.(text), ok, summary, warnings, isStale, recoveries: checked.head.recoveries, steps: [...checked.steps, { title: `The ${noun} on this page matches the proof`, detail, ok }] });
+    const warnings = [...Object.values(checked.warnings ?? {}), ...(isEntered ? [] : [UNTRUSTED_ID])];
+    return setResult({ inputs, disclosure: await describe?.(text), ok, summary, warnings, isStale, recoveries: checked.head.recoveries, steps: [...checked.steps, { title: `The ${noun} on this page matches the proof`, detail, ok }] });
   });
   useEffect(() => {
     if (startsAtOnce && known && canCheck) check();
@@ -69,10 +76,10 @@ export function ProofCheck({ noun, file, read, compare, describe, cluster, start
         <form class="check" onSubmit=${submit}>
           <label for="cluster-id">Cluster id</label>
           <input id="cluster-id" type="text" class="code" value=${clusterId} autocomplete="off" spellcheck="false"
-            onInput=${(event) => setClusterId(event.target.value)} />
+            onInput=${(event) => chooseId(event.target.value, true)} />
           <button class="main" disabled=${isBusy}>${isBusy ? "Verifying…" : "Verify proof"}</button>
           <p class="soft">${known ? `Saved in this browser on ${moment(known.since)}.` : html`
-            No cluster id yet? <button type="button" class="link" disabled=${!cluster} onClick=${() => setClusterId(cluster.cluster_id)}>Use the id reported by this node</button>
+            No cluster id yet? <button type="button" class="link" disabled=${!cluster} onClick=${() => chooseId(cluster.cluster_id, false)}>Use the id reported by this node</button>
             ${" "}and confirm it later. This browser will remember it.`}</p>
           <label><input type="checkbox" checked=${needsMajority} onChange=${(event) => setNeedsMajority(event.target.checked)} />
             ${" "}Require a majority of the voters</label>
@@ -84,7 +91,7 @@ export function ProofCheck({ noun, file, read, compare, describe, cluster, start
           Download the proof and verify it with the command below or with the offline checker.</span></p>`}
       ${problem && html`<${ErrorNote} problem=${problem} />`}
       ${result && html`<${Steps} key=${result} result=${result}
-        good="The proof is valid: ${result.summary}."
+        good="${isEntered ? "The proof is valid" : "According to this node"}: ${result.summary}."
         bad="The proof is invalid. Do not rely on this ${noun} until you have verified it on another node." />`}
       ${result?.disclosure && html`<p>${result.disclosure}</p>`}
       ${result?.recoveries?.map(({ index, member }) => html`<p class="note warn" key=${index}><${StatusIcon} tone="warn" /><span>Block ${index} is a forced

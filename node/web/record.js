@@ -4,34 +4,39 @@
 import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { addressOf } from "./router.js";
-import { fetchJson, mayPay, readJson, writeJson } from "./api.js";
+import { fetchJson, isTransient, readJson, writeJson } from "./api.js";
 import { BlockLink, Code, Facts, Note, Timestamp, Title, TransactionLink, ErrorNote, UserLink, useAction } from "./components.js";
-import { isOutcomeUnknown, newId, useDraft } from "./draft.js";
+import { newId, useDraft } from "./draft.js";
+import { mayPay, mayRead } from "./rights.js";
 import { number } from "./format.js";
 
-const DRAFT = "bitnexus-draft";
 const TIMEOUT_MS = 20_000;
 const DECIMAL = /^[+-]?\d+(\.\d+)?$/;
 const EMPTY = { user: "", kind: "", amount: "", currency: "", memo: "", reference: "", json: "{}", isJson: false };
 
 export function RecordView({ access }) {
-  const { draft, change, discard, field } = useDraft(DRAFT, EMPTY);
+  const { draft, change, discard, field } = useDraft("record", access, EMPTY);
   const [receipt, setReceipt] = useState(null);
   const [send, isBusy, problem] = useAction(async () => {
     const transaction = { id: draft.id, user_id: draft.user.trim(), kind: draft.kind.trim(), payload: payloadOf(draft) };
     const body = writeJson(transaction, 0);
-    setReceipt(await fetchJson("api/v1/ledger/transactions", { body, timeoutMs: TIMEOUT_MS }));
+    change({ sent: true });
+    try {
+      setReceipt(await fetchJson("api/v1/ledger/transactions", { body, timeoutMs: TIMEOUT_MS }));
+    } catch (failure) {
+      if (!isTransient(failure)) change({ sent: draft.sent });
+      throw failure;
+    }
     discard();
   });
   const begin = () => {
     setReceipt(null);
-    change({ ...EMPTY, currency: draft.currency, id: newId() });
+    change({ ...EMPTY, currency: draft.currency, id: newId(), sent: false });
   };
   const submit = (event) => {
     event.preventDefault();
     send();
   };
-  if (!access.may.includes("record")) return html`<${Title}>Record<//><p>Your token does not have the right to record transactions.</p>`;
   if (receipt) return html`<${Receipt} receipt=${receipt} user=${draft.user.trim()} access=${access} onNext=${begin} />`;
 
   return html`
@@ -50,9 +55,9 @@ export function RecordView({ access }) {
         ${field("memo", "Memo", { class: "wide" })}
         ${field("reference", "Reference", { class: "wide" })}`}
       <label class="tick wide"><input type="checkbox" checked=${draft.isJson} onChange=${(event) => change({ isJson: event.target.checked })} /> Enter the payload as JSON</label>
-      ${problem && html`<div class="wide"><${ErrorNote} problem=${problem} />
-        ${isOutcomeUnknown(problem) && html`<p>The transaction may have been recorded. It is safe to send it again unchanged.</p>`}</div>`}
-      <button class="main" disabled=${isBusy}>${isBusy ? "Recording…" : problem ? "Send again" : "Record"}</button>
+      ${problem && html`<div class="wide"><${ErrorNote} problem=${problem} /></div>`}
+      ${draft.sent && !isBusy && html`<p class="wide">The transaction may have been recorded. It is safe to send it again unchanged.</p>`}
+      <button class="main" disabled=${isBusy}>${isBusy ? "Recording…" : problem || draft.sent ? "Send again" : "Record"}</button>
     </form>
     <section class="card" aria-labelledby="id-title"><h2 id="id-title">Transaction id</h2>
       <p><${Code} text=${draft.id} what="the id" isWhole /></p>
@@ -61,7 +66,8 @@ export function RecordView({ access }) {
 }
 
 const PaymentHint = ({ access }) => mayPay(access) && html`
-  To pay, use <a href=${addressOf("new-transfer")}>New transfer</a>. To refund, <a href=${addressOf("transfers")}>open the payment</a> and select Refund.`;
+  To pay, use <a href=${addressOf("new-transfer")}>New transfer</a>.
+  ${mayRead(access) && html` To refund, <a href=${addressOf("transfers")}>open the payment</a> and select Refund.`}`;
 
 const Receipt = ({ receipt, user, access, onNext }) => html`
   <section class="verdict"><div><${Title}>Recorded. No money moved.<//>

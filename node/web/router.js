@@ -1,12 +1,15 @@
 // Hash routing. The URL fragment holds a view, its subject and its filters, as in
 // "#user/ada?kind=deposit". These links are permanent and work on every node.
-// The scroll position of each history entry is saved, so that Back restores it.
+// Each navigation loads the view again. The scroll position of each history entry is saved, so that Back restores it.
 
 const OLD_NAMES = new Map([["receipt", "transaction"]]);
+const PAGE_FILTER = /^after$|page$/;
 const positions = new Map();
 let visit = null;
-let isReturn = false;
 let visits = 0;
+let round = 0;
+let show = null;
+let wantedScroll = null;
 
 /** Return the URL fragment for a view. Empty filters are omitted. */
 export function addressOf(view, subject = null, filters = {}) {
@@ -29,35 +32,56 @@ export function readAddress(hash = location.hash) {
   }
 }
 
-/** Navigate to a URL fragment as if the user had followed a link. */
+/** Navigate to a URL fragment as if the user had followed a link. The current fragment reloads its view. */
 export function go(address) {
-  location.hash = address;
+  if (new URL(address, location.href).hash === location.hash) reloadView();
+  else location.hash = address;
 }
 
-/** True if the user reached the current view with Back or Forward. */
-export const isBack = () => isReturn;
+/** Discard the state of the current view, and load it again at the same scroll position. */
+export function reloadView() {
+  round += 1;
+  wantedScroll = scrollY;
+  show({ ...readAddress(), round });
+}
 
 /** True if the user has not navigated since the page was loaded. */
 export const isFirstVisit = () => visits <= 1;
 
-/** Call `show` now and whenever the URL fragment changes. */
-export function followAddress(show) {
+/** Call `listener` with the address, now and after each navigation. Its `round` changes unless the user only turned a page. */
+export function followAddress(listener) {
+  show = listener;
   history.scrollRestoration = "manual";
-  const arrive = () => {
-    visits += 1;
-    if (visit !== null) positions.set(visit, scrollY);
-    isReturn = positions.has(history.state?.visit);
-    visit = history.state?.visit ?? `${Date.now()}-${Math.random()}`;
-    if (!history.state?.visit) history.replaceState({ visit }, "");
-    show();
-  };
   addEventListener("hashchange", arrive);
+  addEventListener("click", ({ target, defaultPrevented, ctrlKey, metaKey, shiftKey }) => {
+    const isFollowed = !defaultPrevented && !ctrlKey && !metaKey && !shiftKey;
+    if (isFollowed && target.closest("a[href^='#']")?.hash === location.hash) reloadView();
+  });
+  // A view grows as its data arrives, so the position is restored until the user takes over.
+  new ResizeObserver(restoreScroll).observe(document.querySelector("#page"));
+  for (const type of ["wheel", "pointerdown", "keydown"]) addEventListener(type, stopRestoring, { capture: true, passive: true });
   arrive();
 }
 
-/** Restore the scroll position after Back or Forward. Otherwise scroll to the top. */
+/** Restore the scroll position after Back, Forward or a reload of the view. A new visit starts at the top. */
 export function restoreScroll() {
-  scrollTo(0, isReturn ? positions.get(visit) : 0);
+  if (wantedScroll !== null) scrollTo(0, wantedScroll);
+  if (wantedScroll === 0) stopRestoring();
+}
+
+function stopRestoring() {
+  wantedScroll = null;
+}
+
+function arrive() {
+  visits += 1;
+  if (visit !== null) positions.set(visit, scrollY);
+  wantedScroll = positions.get(history.state?.visit) ?? 0;
+  visit = history.state?.visit ?? `${Date.now()}-${Math.random()}`;
+  if (!history.state?.visit) history.replaceState({ visit }, "");
+  const address = readAddress();
+  if (!Object.keys(address.filters).some((name) => PAGE_FILTER.test(name))) round += 1;
+  show({ ...address, round });
 }
 
 function encodeText(text) {

@@ -1,23 +1,26 @@
 // Follows the cursor of a search that the node limits per request, so that its pages can be short or empty.
 
 import { useEffect, useState } from "./vendor/preact.js";
+import { isTransient } from "./api.js";
+import { useRepeat } from "./query.js";
 
 /**
  * Collect the list `field` of the pages that `read(after)` returns, while the component is mounted.
  *
  * The scan pauses after `rows` further rows or after `requests` requests, and `resume` is then a function that continues it.
- * `stop` pauses it at once, and `finish` continues it to the end.
+ * `stop` pauses it at once, and `finish` continues it to the end. After a transient error, the scan resumes automatically.
  */
 export function useScan(field, read, { rows: wanted, requests = Infinity }) {
   const [state, setState] = useState({ rows: [], next: undefined, isBusy: true });
   const [round, setRound] = useState({ wanted });
+  const timed = useRepeat(isTransient(state.problem), () => setRound({ wanted }));
   useEffect(() => {
     let isCurrent = true;
     let { rows, next } = state;
     const scan = async () => {
       for (let sent = 0; isCurrent && next !== null && sent < requests && rows.length < state.rows.length + round.wanted; sent += 1) {
         setState({ rows, next, isBusy: true });
-        const page = await read(next);
+        const page = await timed(() => read(next));
         [rows, next] = [[...rows, ...page[field]], page.next];
       }
     };

@@ -3,6 +3,7 @@
 import { useEffect, useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
+import { mayOpen } from "./rights.js";
 import { fetchFresh, findTransfers } from "./history.js";
 
 const ID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
@@ -50,7 +51,7 @@ function suggestions(text, { accounts, users, references, id, isWhole }, cluster
     isBlockNumber(text, cluster) && option("Block", text, addressOf("block", Number(text))),
     ...(isOnlyMatch ? [] : others),
   ];
-  return found.filter(Boolean);
+  return found.filter((option) => option && mayOpen(option.address));
 }
 
 export function Search({ cluster }) {

@@ -4,9 +4,11 @@ import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { AccountTags } from "./account_actions.js";
 import { InputError, amountsIn } from "./amount_input.js";
-import { AccountLink, ErrorNote, Title, useQuery } from "./components.js";
+import { AccountLink, ErrorNote, Title } from "./components.js";
+import { useQuery } from "./query.js";
 import { fetchFresh, findTransfers, transferPath } from "./history.js";
 import { Money } from "./money.js";
+import { isInScope, mayReadAll } from "./rights.js";
 import { useScan } from "./scan.js";
 import { INDEX, findSpellings, isBlockNumber } from "./search.js";
 import { checkMetadata } from "./search_form.js";
@@ -17,14 +19,14 @@ const PAGE_ROWS = 50;
 /** Amounts and memos have no index, so the search for them pauses at these limits. */
 const FILTER_LIMITS = { rows: 10, requests: 20 };
 
-export const SearchView = ({ subject: text, clusterState: { cluster } }) => html`
+export const SearchView = ({ subject: text, clusterState: { cluster }, access }) => html`
   <${Title} kind="Search"><bdi>${text}</bdi><//>
   <${Transfers} text=${text} />
   <${MatchingAccounts} text=${text} />
   ${amountsIn(text).map(({ amount, currency }) => html`<${FilteredTransfers} key=${amount} title=${`Amount ${amount} ${currency}`.trim()}
     query=${{ min_amount: amount, max_amount: amount, currency }} nothing="No transfer has this amount." />`)}
   <${FilteredTransfers} title="Memos" query=${{ memo: text }} nothing="No memo contains this text." />
-  ${INDEX.test(text) && html`<section aria-label="Blocks"><div class="heading"><h2>Blocks</h2></div>
+  ${INDEX.test(text) && mayReadAll(access) && html`<section aria-label="Blocks"><div class="heading"><h2>Blocks</h2></div>
     <div class="panel"><p class="rest">${isBlockNumber(text, cluster)
       ? html`<a href=${addressOf("block", Number(text))}>Block ${number(Number(text))}</a>`
       : html`<span class="soft">No block has this number. The newest block is ${number(cluster.applied_index)}.</span>`}</p></div></section>`}
@@ -32,7 +34,7 @@ export const SearchView = ({ subject: text, clusterState: { cluster } }) => html
     <p>Enter the whole reference or id with its prefix, such as <code>order-${INDEX.test(text) ? text : 17}</code>. If it mixes upper and lower case, type it exactly.</p>
     <p>This page does not search dates or metadata. The search on the${" "}
       <a href=${addressOf("transfers", null, { memo: text })}>Transfers page</a> does.</p>
-    <p><a href=${addressOf("user", text)}>Show the records of the user <bdi>${text}</bdi></a></p></section>`;
+    ${isInScope(access, text) && html`<p><a href=${addressOf("user", text)}>Show the records of the user <bdi>${text}</bdi></a></p>`}</section>`;
 
 /** `linkTo` returns the address of a name, if that is not the account's page. `filters` are further parameters of the list. */
 export function MatchingAccounts({ text, linkTo, filters }) {

@@ -1,11 +1,21 @@
-// The sign-in form, shown when the token is missing or invalid.
+// The pages that precede a session: the sign-in form, and the wait for the token's rights.
 
 import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
-import { setToken } from "./api.js";
-import { StatusIcon, Logo, asSentence, useAction } from "./components.js";
+import { currentToken, setToken } from "./api.js";
+import { StatusIcon, Logo, Note, asSentence, useAction } from "./components.js";
 
 const TOKEN = /^[\x21-\x7e]+$/;
+
+export const UnknownRights = ({ problem, onSignOut }) => html`
+  <main class="sign-in">
+    <form>
+      <${Logo} />
+      <h1 id="view-title">Connecting to the ledger</h1>
+      <${Note} tone="warn" role="alert">Your rights could not be read. ${asSentence(problem.message)} Trying again…<//>
+      ${currentToken() && html`<button type="button" onClick=${onSignOut}>Sign out</button>`}
+    </form>
+  </main>`;
 
 export function SignIn({ reason, onToken }) {
   const [text, setText] = useState("");

@@ -2,7 +2,7 @@
 
 import { html } from "./html.js";
 import { mayBeStale, pageOf, recordingOf, verdictOf } from "./cluster.js";
-import { StatusIcon } from "./components.js";
+import { Link, StatusIcon } from "./components.js";
 import { number } from "./format.js";
 
 /** The banner above every view except the health view, which shows the same warning in its heading. */
@@ -19,7 +19,7 @@ export function OtherNodes({ cluster }) {
   const isLost = (member) => member.state === "silent";
   const others = cluster.members.filter((member) => member.name !== cluster.node).sort((one, two) => isLost(one) - isLost(two));
   return html`
-    <p>This data is as of <a href="#block/${cluster.applied_index}">block ${number(cluster.applied_index)}</a>${" "}and may be out of date.</p>
+    <p>This data is as of <${Link} to="#block/${cluster.applied_index}">block ${number(cluster.applied_index)}<//>${" "}and may be out of date.</p>
     ${others.length > 0 && html`<p>Open this page on another node:${others.map((member, place) => html`${place > 0 ? ", " : " "}
       <a href=${pageOf(member)}>${member.name}</a>${isLost(member) && " (unreachable)"}`)}</p>`}`;
 }

@@ -2,7 +2,8 @@
 
 import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
-import { AccountLink, Author, Day, QueryResult, useLiveQuery } from "./components.js";
+import { AccountLink, Author, Day, QueryResult } from "./components.js";
+import { useLiveQuery } from "./query.js";
 import { Changes } from "./controls.js";
 import { declineText } from "./declines.js";
 import { fetchFresh, transferPath } from "./history.js";

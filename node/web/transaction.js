@@ -5,7 +5,8 @@ import { fetchJson } from "./api.js";
 import { Payload } from "./fields.js";
 import { fetchFresh, transferPath } from "./history.js";
 import { amountOf } from "./money.js";
-import { QueryResult, BlockLink, Code, Facts, Freshness, Keys, Timestamp, Title, TransactionLink, UserLink, useQuery } from "./components.js";
+import { QueryResult, BlockLink, Code, Facts, Freshness, Keys, Timestamp, Title, TransactionLink, UserLink } from "./components.js";
+import { useQuery } from "./query.js";
 import { RecordProof } from "./page_proofs.js";
 import { TransferView } from "./transfer.js";
 import { day, label, number } from "./format.js";
@@ -31,7 +32,7 @@ export function TransactionView({ subject: id, clusterState, access }) {
 
 const Recorded = ({ transaction, receipt, clusterState }) => html`
   <${Title} kind="Transaction"><${Summary} transaction=${transaction} at=${receipt.timestamp} /><//>
-  <div class="side-by-side"><section class="card"><h2>Payload</h2><${Payload} payload=${transaction.payload} /></section>
+  <div class="side-by-side"><section class="card"><h2>Payload</h2><${Payload} payload=${transaction.payload} isRecord /></section>
   <section class="card"><h2>Details</h2>
     <${Facts} rows=${[
       ["User", html`<${UserLink} user=${transaction.user_id} />`],

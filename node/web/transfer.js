@@ -3,7 +3,8 @@
 import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { Actions } from "./actions.js";
-import { AccountLink, BlockLink, Code, Day, Facts, Freshness, Note, QueryResult, Timestamp, Title, useLiveQuery } from "./components.js";
+import { AccountLink, BlockLink, Code, Day, Facts, Freshness, Note, QueryResult, Timestamp, Title } from "./components.js";
+import { useLiveQuery } from "./query.js";
 import { Decline } from "./declines.js";
 import { Payload } from "./fields.js";
 import { fetchFresh, transferPath } from "./history.js";

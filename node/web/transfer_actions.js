@@ -2,10 +2,10 @@
 
 import { html } from "./html.js";
 import { InputError, readAmount } from "./amount_input.js";
-import { isInScope, mayPay } from "./api.js";
 import { AccountLink, Facts } from "./components.js";
 import { Money, negate, showAmount, signOf, sumOf } from "./money.js";
 import { decimalsIn, negated, partOf, partiesOf, shareAmong, sideOf, totalsOf } from "./remainders.js";
+import { isInScope, mayPay } from "./rights.js";
 import { Totals } from "./transfers.js";
 import { day, zonedMoment } from "./format.js";
 

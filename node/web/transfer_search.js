@@ -3,7 +3,8 @@
 import { useEffect, useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { InputError, readAmount } from "./amount_input.js";
-import { ErrorNote, Freshness, QueryResult, saveFile, useQuery } from "./components.js";
+import { ErrorNote, Freshness, QueryResult, saveFile } from "./components.js";
+import { useQuery } from "./query.js";
 import { transfersCsv } from "./csv.js";
 import { fetchFresh } from "./history.js";
 import { addressOf } from "./router.js";

@@ -3,7 +3,8 @@
 import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
 import { NewButtons } from "./new_buttons.js";
-import { Freshness, PageLink, QueryResult, Title, useQuery } from "./components.js";
+import { Freshness, PageLink, QueryResult, Title } from "./components.js";
+import { useQuery } from "./query.js";
 import { fetchFresh, findTransfers } from "./history.js";
 import { findReferences } from "./search.js";
 import { SearchForm, searchIn } from "./search_form.js";
@@ -29,7 +30,7 @@ export function TransfersView({ filters, access }) {
       <nav class="choices" aria-label="Outcome">${OUTCOMES.map(([value, title]) => html`
         <a href=${addressOf("transfers", null, { outcome: value, ...search })} aria-current=${!reference && value === outcome ? "true" : null}>${title}</a>`)}</nav>
       <form class="find" key=${reference} onSubmit=${find}>
-        <input type="search" name="reference" aria-label="Reference" placeholder="Reference" defaultValue=${reference} /><button>Find</button></form>
+        <input type="search" name="reference" aria-label="Reference" autocomplete="off" placeholder="Reference" defaultValue=${reference} /><button>Find</button></form>
     </div>
     <${SearchForm} key=${`form ${address}`} of=${TRANSFER_SEARCH} search=${search} onSearch=${(chosen) => go(addressOf("transfers", null, { outcome, ...chosen }))} />
     ${Object.keys(search).length > 0

@@ -4,7 +4,8 @@ import { useEffect, useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { AccountTags } from "./account_actions.js";
-import { ErrorNote, Loading, useLiveQuery, useQuery } from "./components.js";
+import { ErrorNote, Loading } from "./components.js";
+import { useLiveQuery, useQuery } from "./query.js";
 import { fetchFresh } from "./history.js";
 import { Money, SignNote, negate, signOf, sumOf } from "./money.js";
 import { count, number } from "./format.js";
@@ -42,7 +43,6 @@ export function useTree(query, version) {
       setProgress(one);
       return current.current === name;
     });
-    if (page.sums === null) throw new Error("The sums are incomplete"); // the view has gone, and must not cache this page
     return { ...page, query };
   });
   return { ...found, progress };
@@ -62,7 +62,7 @@ export function AccountTree({ root, columns, isBrief = false, linkOf = (name) =>
   const showMore = (prefix) => setView({ toggled, extraPages: [...extraPages, prefix] });
   const found = useQuery(`tree rows ${JSON.stringify([root.query, root.read_index, toggled, extraPages])}`, async () => ({
     lines: await linesOf(pages.current, root.query.prefix ?? "", 0, isOpen, extraPages), sums: root.sums,
-  }), { isCached: false });
+  }));
   if (found.problem && !found.isLoading) return html`<${ErrorNote} problem=${found.problem} retry=${found.retry} />`;
   if (!found.data) return html`<${Loading} />`;
   const cells = (sums) => columns.map(([field, title]) => html`<td class="n ${field}" data-label=${title}>${sums.map((one) => html`

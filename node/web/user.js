@@ -7,7 +7,8 @@ import { writeJson } from "./api.js";
 import { Payload } from "./fields.js";
 import { fetchFresh, filterQuery, hasDate, historyPath, readSelected, selectionOf } from "./history.js";
 import { amountOf, byCurrency, exactAmount, groupBy, showAmount, sumOf } from "./money.js";
-import { QueryResult, BlockLink, Code, Day, Facts, Freshness, Timestamp, PageLink, Title, TransactionLink, ErrorNote, asSentence, saveFile, useQuery, useAction } from "./components.js";
+import { QueryResult, BlockLink, Code, Day, Facts, Freshness, Timestamp, PageLink, Title, TransactionLink, ErrorNote, asSentence, saveFile, useAction } from "./components.js";
+import { useQuery } from "./query.js";
 import { recordsCsv } from "./csv.js";
 import { PeriodForm, periodProblem } from "./period.js";
 import { count, fileName, label, number, zonedMoment } from "./format.js";
@@ -118,7 +119,7 @@ function StatementRow({ row, zone }) {
           ["Recorded", html`<${Timestamp} at=${row.timestamp} show=${zonedMoment} zone=${zone} />`],
           ["Block", html`<${BlockLink} index=${row.index} />`],
         ]} />
-        <${Payload} payload=${row.payload} /></td></tr>`}
+        <${Payload} payload=${row.payload} isRecord /></td></tr>`}
     </tbody>`;
 }
 

@@ -34,6 +34,14 @@ def search(page, text):
     page.keyboard.press("Enter")
 
 
+def verify(page):
+    """Enter the cluster id, which a real user has from another source, and verify the proof."""
+    cluster_id = page.get_by_role("contentinfo").locator("code").inner_text()
+    page.get_by_label("Cluster id", exact=True).fill(cluster_id)
+    page.get_by_role("button", name="Verify proof").click()
+    return page.locator(".proof")
+
+
 def download(page, name):
     with page.expect_download() as started:
         page.get_by_role("button", name=name).click()

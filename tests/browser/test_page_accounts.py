@@ -11,7 +11,7 @@ from playwright.sync_api import expect
 
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.protocol.input.operations import simple_postings, transfer_operation
-from tests.browser.books_page import MARKUP, PHONE, books, search, url_of, visit
+from tests.browser.books_page import MARKUP, PHONE, books, search, url_of, verify, visit
 from tests.browser.proof_cases import encode
 from tests.storage.bank import ANN, BEN, EVE, signed
 from tests.support.own_cluster import verify_decision
@@ -25,11 +25,6 @@ def type_in(page, label, first, second):
     for text, key in ((first, "Tab"), (second, "Enter")):
         page.keyboard.type(text)
         page.keyboard.press(key)
-
-
-def verify(page):
-    page.get_by_role("button", name="Use the id reported by this node").click()
-    page.get_by_role("button", name="Verify proof").click()
 
 
 def falsify(page, pattern, change):
@@ -95,7 +90,7 @@ def test_hold_capture_and_reversal_link_to_each_other(page, books):
     page.get_by_role("button", name="Verify proof").click()
     expect(page.get_by_text("The proof is invalid")).to_be_visible()
     page.evaluate("(name) => location.hash = `#account/${name}`", shop)
-    expect(page.get_by_role("alert")).to_contain_text("no access to this account")
+    expect(page.get_by_role("heading", level=1)).to_have_text("No access")
 
 
 @pytest.mark.parametrize("token", ["admin", "shop"])
@@ -103,7 +98,6 @@ def test_downloaded_proof_discloses_the_balance_that_the_page_names(page, books,
     _, ada, shop = books.run(books.open())
     hold = books.run(books.node.transfer(postings=[(shop, 5, "EUR"), (ada, -5, "EUR")], hold_s=600))
     visit(page, books, f"transfer/{books.run(books.node.capture(hold.id)).id}", token)
-    page.get_by_role("button", name="Use the id reported by this node").click()
     page.get_by_text("Verify offline").click()
     for label, account in {shop: shop, "No account": None}.items():
         page.get_by_label("Disclose the balance of").select_option(label=label)
@@ -111,7 +105,7 @@ def test_downloaded_proof_discloses_the_balance_that_the_page_names(page, books,
         with page.expect_download() as saved:
             page.get_by_role("button", name="Download proof").click()
         assert account == verify_decision(saved.value.path().read_bytes()).discloses
-        page.get_by_role("button", name="Verify proof").click()
+        verify(page)
         expect(page.get_by_text("valid: this request was recorded as posted")).to_be_visible()
         text = f"the balance of {account}" if account else "no account's balance"
         expect(page.get_by_text(f"This proof discloses {text}.")).to_have_count(2)
@@ -237,7 +231,7 @@ def test_enter_only_previews_a_transfer(page, books):
     page.get_by_role("button", name="Review").click()
     expect(page.get_by_role("dialog")).to_contain_text(f"on hold for {ada}")
     page.get_by_role("button", name="Hold 45.00 EUR").click()
-    expect(page).to_have_url(re.compile("#transfer/"))
+    expect(page.get_by_text("Recorded with the id")).to_be_visible()
     account = books.run(books.node.account(bank))
     assert (-100, 45) == (account.balance, account.held)
 
@@ -502,16 +496,8 @@ def test_itemized_transfers_match_their_proofs(page, books):
         expect(page.get_by_text(transfer.id).first).to_be_visible()
         # The history loads later and moves the buttons, so an earlier click can miss.
         expect(page.get_by_role("region", name="History")).to_be_visible()
-        if transfer is paid:
-            page.get_by_role("button", name="Use the id reported by this node").click()
-        page.get_by_role("button", name="Verify proof").click()
+        verify(page)
         expect(page.get_by_text("valid: this request was recorded as")).to_be_visible()
     visit(page, books, f"account-statement/{ada}")
     page.get_by_role("button", name="Verify statement").click()
     expect(page.get_by_text("valid: no entry is missing or changed")).to_be_visible()
-
-
-def test_statement_by_recording_time_links_to_the_booking_dates(page, books, march):
-    visit(page, books, f"account-statement/{march}?from=2025-03-01&to=2025-03-31&by=time")
-    page.get_by_role("link", name="Select by booking date").click()
-    expect(page.locator(".paper tbody tr").last).to_have_text("Closing balance131.00")

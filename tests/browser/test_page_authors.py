@@ -3,6 +3,8 @@
 import pytest
 from playwright.sync_api import expect
 
+from tests.browser.books_page import verify
+
 
 @pytest.fixture(scope="module")
 def order(served):
@@ -24,12 +26,6 @@ def order(served):
 def visit(page, served, address, token="admin"):  # noqa: S107 - the name of a token
     page.add_init_script(f"sessionStorage.setItem('bitnexus-token', '{served.tokens[token]}')")
     page.goto(f"{served.url}#{address}")
-
-
-def verify(page):
-    page.get_by_role("button", name="Use the id reported by this node").click()
-    page.get_by_role("button", name="Verify proof").click()
-    return page.locator(".proof")
 
 
 def test_pages_show_each_author(page, served, order):

@@ -6,6 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from bitnexus import Ledger
+from tests.browser.books_page import verify
 
 PHONE = {"viewport": {"width": 360, "height": 700}, "has_touch": True, "is_mobile": True}
 
@@ -147,8 +148,7 @@ def test_the_verdict_names_a_lost_node_and_a_lost_majority(page, cluster):
             expect(verdict).to_contain_text("No majority is reachable from this node")
             expect(page.get_by_text("Recording has stopped")).to_be_visible()
             page.goto(f"{cluster.url('node1')}/#transaction/{kept.id}")
-            page.get_by_role("button", name="Use the id reported by this node").click()
-            page.get_by_role("button", name="Verify proof").click()
+            verify(page)
             expect(page.get_by_text("The proof is valid")).to_be_visible()
             expect(page.get_by_text("made the proof from its own blocks")).to_be_visible()
             page.goto(cluster.url("node1") + "/#user/kept")

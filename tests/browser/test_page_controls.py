@@ -104,7 +104,7 @@ def test_a_group_shows_each_change_of_a_control(page, served, cases):
     for name, changes in (
         ("unfrozen", ["Freeze: all → none", "Freeze: none → all"]),
         ("reopened", ["Lifted", "Set to 31 January 2020"]),
-        ("only metadata", ["Metadata replaced"]),
+        ("only metadata", ["Metadata tier: none → 2"]),
         ("same", ["Nothing changed"]),
     ):
         visit(page, served, f"transfer/{cases.named[name].entry.id}")
@@ -114,13 +114,12 @@ def test_a_group_shows_each_change_of_a_control(page, served, cases):
         expect(page.locator(".change")).to_have_text(changes)
 
 
-def test_an_account_change_reads_its_block_on_a_click_and_can_retry(page, served, cases):
+def test_an_account_change_reads_its_block_on_a_click_and_retries(page, served, cases):
     blocks = []
     page.on("request", lambda request: "/blocks/" in request.url and blocks.append(request.url))
     page.route("**/blocks/*", lambda route: route.abort(), times=1)
     visit(page, served, "account/carl")
     page.get_by_role("button", name="Show changes").click()
-    page.get_by_role("button", name="Try again").click()
     added = [f"Key added: {key}" for key in cases.foreign]
     expected = ["Floor: 0.00 → \u22125.00", "Required signatures: 0 → 2", *added]
     expect(page.locator(".change")).to_have_text(expected)
@@ -130,9 +129,9 @@ def test_an_account_change_reads_its_block_on_a_click_and_can_retry(page, served
 def test_the_right_lock_offers_only_a_later_day(page, served, cases):
     visit(page, served, "month-end", "read-lock")
     page.get_by_role("button", name="Lock a period").click()
-    expect(page.get_by_role("button", name="Lift the lock")).to_have_count(0)
+    expect(page.get_by_role("button", name=re.compile("Lift|Reopen"))).to_have_count(0)
     page.get_by_label("Last booking date to lock").fill("2020-01-30")
-    expect(page.get_by_text("Your token cannot move the lock back")).to_be_visible()
+    expect(page.get_by_text("The earlier days are already locked")).to_be_visible()
     page.get_by_label("Last booking date to lock").fill("2020-02-29")
     page.get_by_role("button", name="Lock through").click()
     expect(page.get_by_role("heading", name="Locked through 29 February")).to_be_visible()

@@ -7,6 +7,7 @@ import sys
 from playwright.sync_api import expect
 
 from bitnexus import Ledger
+from tests.browser.books_page import verify
 
 HOLDS = "this transaction is in the ledger, as shown above"
 
@@ -18,8 +19,7 @@ def test_a_proof_is_compared_with_the_displayed_values(page, cluster):
         receipt = ledger.record_transaction(user_id="audit", kind="deposit", payload=payload)
     address = f"{cluster.url('node1')}/#transaction/{receipt.id}"
     page.goto(address)
-    page.get_by_role("button", name="Use the id reported by this node").click()
-    page.get_by_role("button", name="Verify proof").click()
+    verify(page)
     expect(page.get_by_text(HOLDS)).to_be_visible()
 
     def lie(route):

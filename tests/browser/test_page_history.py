@@ -49,11 +49,10 @@ def test_double_clicks_turn_one_page_each(page, cluster):
     page.evaluate("scrollTo(0, 600)")
     page.evaluate("location.hash = '#chain'")  # a click on a link would scroll to it first
     expect(page.get_by_role("heading", name="Signed head")).to_be_visible()
-    expect(page.locator(".loading")).to_have_count(0)  # its results have entered the cache
     page.go_back()
     expect(page.locator(".statement .memo").first).to_have_text(f"row {PAGE_ROWS + 6}")
     expect(page.get_by_text("No totals")).to_be_visible()
-    assert 600 == page.evaluate("scrollY")
+    page.wait_for_function("() => scrollY === 600")
     page.goto("about:blank")
     page.goto(addresses[1])
     expect(page.locator(".statement .memo").first).to_have_text(f"row {2 * PAGE_ROWS + 6}")

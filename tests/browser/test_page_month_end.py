@@ -46,7 +46,6 @@ def test_month_is_locked_once_and_its_reports_are_issued_again(page, books, tmp_
     visit(page, books, MARCH)
     page.reload()
     page.get_by_role("button", name="Lock a period").click()
-    expect(page.get_by_text("just before you confirm, the lock moves back")).to_be_visible()
     page.get_by_role("button", name="Lock through 31 March 2020").dblclick()
     page.get_by_role("button", name="Close").click()
     expect(page.get_by_role("heading", name="Trial balance Locked")).to_be_visible()

@@ -38,7 +38,7 @@ def test_a_revoked_token_leads_back_to_the_sign_in_page(page, guard):
     token = page.get_by_label("API token")
     token.fill("of-nobody")
     token.press("Enter")
-    expect(page.get_by_role("alert")).to_contain_text("token is invalid")
+    expect(page.get_by_role("alert")).to_contain_text("is unknown, has expired or")
     token.fill(TOKEN)
     token.press("Enter")
     expect(page.get_by_text("rights: read, record")).to_be_visible()
