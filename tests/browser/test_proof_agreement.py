@@ -4,13 +4,15 @@ import json
 
 import pytest
 
+from bitnexus.cluster.cli.proof_report import disclosure_text
+from bitnexus.node.proofs.decisions import OUTCOMES, verify_decision, without_balance
 from tests.browser.account_cases import account_cases, javascript_verdict, python_verdict
 from tests.browser.proof_cases import Chain, all_cases, encode, recovery_cases
 from tests.browser.verifiers import in_chromium, in_node
 from tests.node.proofs.policy_cases import policy_cases
 from tests.node.proofs.reopenings import generated_documents
 from tests.node.proofs.short_cases import short
-from tests.node.proofs.tampering import BANK, DATED, NOVEMBER
+from tests.node.proofs.tampering import BANK, DATED, NOVEMBER, PAYMENTS, lines
 
 
 @pytest.fixture(params=["chromium", pytest.param("node", marks=pytest.mark.thorough)])
@@ -109,6 +111,24 @@ def test_reopened_periods_get_the_same_verdicts_as_in_python(check, seed):
     results = check("checkFile", [[text, cluster_id] for text in texts])
     expected = [python_verdict(text, cluster_id) for text in texts]
     assert expected == list(map(javascript_verdict, results))
+
+
+def test_no_proof_passes_without_the_id_of_its_cluster(check):
+    texts = json.dumps(BANK.decision("payment", "ada")), lines(BANK.statement("ada"))
+    ids = BANK.cluster_id.hex(), None, "", "ab" * 32
+    results = check("checkFile", [[text, cluster_id] for text in texts for cluster_id in ids])
+    assert [True, False, False, False] * 2 == [result["ok"] for result in results]
+
+
+def test_balances_are_removed_and_described_as_in_python(check):
+    texts = [json.dumps(PAYMENTS.decision(name, "ada")) for name in PAYMENTS.ids]
+    bare = check("withoutBalance", [[text] for text in texts])
+    expected = [json.loads(without_balance(text.encode())) for text in texts]
+    assert expected == list(map(json.loads, bare))
+    proved = [
+        verify_decision(text, cluster_id=PAYMENTS.cluster_id, allow=OUTCOMES) for text in bare
+    ]
+    assert list(map(disclosure_text, proved)) == check("disclosureOf", [[text] for text in bare])
 
 
 def test_a_decline_passes_only_with_an_opt_in(check):

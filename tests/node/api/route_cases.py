@@ -75,7 +75,7 @@ def read_cases(of):
         "listEntries": cases(of.payer, *ranges),
         "getStatement": cases(of.payer, *ranges[1:], past | {"by": "time", "time_zone": "UTC"}),
         "proveStatement": cases(of.payer, {}, period | {"by": "date"}, {"balance_only": "true"})
-        + cases(of.payer, period | {"by": "date", "short": "true"}),
+        + cases(of.payer, period | {"by": "date", "short": "false"}),
         "listHolds": cases(of.payer),
         "listIncomingHolds": cases(of.payee),
         "sampleBalances": cases(of.payer),
