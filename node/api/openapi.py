@@ -137,6 +137,9 @@ def _make_defaults_safe(component: dict[str, Any]) -> None:
     for name in _REMOVABLE.keys() & properties.keys() if is_request else ():
         default = properties[name].get("default")
         properties[name] = {"type": "string", "description": _REMOVABLE[name], "default": default}
+    if is_request and "booking_days" in properties:  # generators cannot decode a union
+        days = properties["booking_days"]
+        days["anyOf"] = [choice for choice in days["anyOf"] if "enum" not in choice]
     for schema in properties.values():
         if (default := schema.pop("default", None)) not in (None, [], (), {}):
             sentences = (schema.get("description"), f"Default: {json.dumps(default)}")

@@ -77,8 +77,8 @@ class NewToken(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, gc=
     booking_days: Annotated[
         Annotated[int, Meta(ge=0, le=MAX_BOOKING_DAYS)] | Literal["any"] | None,
         Meta(
-            description='The largest distance of a booking date from today in UTC, or "any". The '
-            'default is 1 with `users`, and otherwise "any"'
+            description="The largest distance of a booking date from today in UTC. Nodes also "
+            'accept "any". The default is 1 with `users`, and otherwise "any"'
         ),
     ] = None
 

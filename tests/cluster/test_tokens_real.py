@@ -47,7 +47,7 @@ def _shop(tmp_path, monkeypatch):
 def test_revocation_holds_at_a_standby_from_an_older_directory():
     shared = Path("shop/administrator.token").read_text().strip()
     ops = issue("ops --may read --may administer")
-    till = issue("till --may record --may pay --user ada --expires 2d")
+    till = issue("till --may record --may pay --user ada --expires 2d --booking-days any")
     assert "name-in-use" in command("token issue till --may read", ExitCode.CHANGE_REFUSED).error
     assert "itself" in command("token revoke administrator", ExitCode.CHANGE_REFUSED).error
     command("token revoke administrator", token=ops)

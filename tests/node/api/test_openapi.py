@@ -150,7 +150,7 @@ OPERATIONS = [
     {"open": {"account": "till", "currency": "EUR", "id": "till"}},
     {"transfer": pay("bank", "till", "1")},
     {"transfer": pay("till", "bank", "2")},
-    {"lock_period": {"through": "2001-01-31"}},
+    {"lock_period": {"through": "2001-01-31", "reopen": True}},
 ]
 ACCOUNT_CALLS = [
     ("POST", "accounts", "accounts", {"account": "eve", "currency": "EUR"}, 201),

@@ -14,7 +14,7 @@ from bitnexus.node.protocol.rights import Right
 from bitnexus.node.runtime.write_budget import ACCOUNT_BYTES, MAX_BYTES
 
 NODE = SimpleNamespace(chain_format=2, next_timestamp_us=0)
-PAYMENT = {"from": "a", "to": "b", "amount": "1", "currency": "EUR"}
+PAYMENT = {"key": "k", "from": "a", "to": "b", "amount": "1", "currency": "EUR"}
 PAYER = ApiClient("payer", frozenset({Right.PAY}))
 
 

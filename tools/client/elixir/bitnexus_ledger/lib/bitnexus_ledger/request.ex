@@ -83,7 +83,10 @@ defmodule BitNexusLedger.Request do
   @spec next_page(t(), map()) :: t()
   def next_page(request, page) do
     position = page |> Map.take(["size"]) |> Map.put("after", page["next"])
-    block = if request.segments == ["accounts"], do: %{"at_index" => page["read_index"]}, else: %{}
+
+    block =
+      if request.segments == ["accounts"], do: %{"at_index" => page["read_index"]}, else: %{}
+
     %{request | query: request.query |> Map.merge(position) |> Map.merge(block)}
   end
 
