@@ -14,7 +14,8 @@ from urllib.parse import urljoin
 from msgspec.structs import replace
 
 from bitnexus.consensus.membership.rules import TRANSIENT_REFUSALS
-from bitnexus.node.client.errors import ProtocolError, UnknownChangeFateError
+from bitnexus.node.client.environment import check_plain_http
+from bitnexus.node.client.errors import ProtocolError, UnknownChangeFateError, UsageError
 from bitnexus.node.client.http import ConnectError, RequestError, origin_of
 from bitnexus.node.client.retrying import (
     RETRIED,
@@ -104,6 +105,11 @@ async def _follow(
         if response.status_code != _REDIRECT:
             break
         url = _location(response, request)
+        if nodes.has_token and (leader := origin_of(url)).scheme == "http":
+            try:
+                check_plain_http(leader.host)
+            except ValueError as error:
+                raise UsageError(f"{response.host} redirected to the leader: {error}") from None
         await _check_alive(nodes, url, attempts, answer_s)
         response = await nodes.attempt(url, request, attempts.left_s())
     return response

@@ -1,10 +1,11 @@
-"""No command or client sends a credential to another host without TLS. No test connects."""
+"""No command or client sends a credential to another host without TLS. Only loopback is used."""
 
 import pytest
 
-from bitnexus import Ledger, UsageError
+from bitnexus import Ledger, LedgerClient, UsageError
 from bitnexus.cluster.errors import ExitCode
 from tests.node.cli_stage import run
+from tests.node.scripted_node import Answer, ScriptedNode
 from tests.support.plain_http import TAKES_TOKEN
 
 VARIABLE = "BITNEXUS_INSECURE_HTTP"
@@ -37,3 +38,18 @@ def test_command_names_the_variable(line, monkeypatch):
     result = run(*line.split(), "--node", "http://ledger.invalid", env={"BITNEXUS_TOKEN": "secret"})
     assert ExitCode.USAGE == result.code
     assert VARIABLE in result.error
+
+
+@pytest.mark.asyncio
+async def test_redirect_to_the_leader_needs_tls_or_loopback_too(monkeypatch):
+    monkeypatch.setattr("bitnexus.node.client.environment._LOOPBACK", r"127\.0\.0\.1")
+    async with ScriptedNode() as leader:
+        remote = leader.url.replace("127.0.0.1", "localhost")  # stands for another host
+        redirect = Answer(307, b"", {"location": f"{remote}/api/v1/cluster/members/node2"})
+        async with (
+            ScriptedNode(redirect) as follower,
+            LedgerClient(follower.url, token="secret", timeout_s=5) as ledger,
+        ):
+            with pytest.raises(UsageError, match=VARIABLE):
+                await ledger.remove_member("node2")
+    assert [] == leader.seen
