@@ -41,8 +41,8 @@ def pinned_cluster_id() -> str | None:
 
 
 def clear_pins() -> None:
-    """Unset the pinned ids, for a command that starts a cluster and uses only that cluster."""
-    for name in (CLUSTER_ID_VARIABLE, INCARNATION_VARIABLE):
+    """Unset the pinned ids and the token, for a command that uses only its own new cluster."""
+    for name in (CLUSTER_ID_VARIABLE, INCARNATION_VARIABLE, TOKEN_VARIABLE):
         os.environ.pop(name, None)
 
 

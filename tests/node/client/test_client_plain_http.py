@@ -4,6 +4,7 @@ import pytest
 
 from bitnexus import Ledger, LedgerClient, UsageError
 from bitnexus.cluster.errors import ExitCode
+from bitnexus.node.client.environment import clear_pins
 from tests.node.cli_stage import run
 from tests.node.scripted_node import Answer, ScriptedNode
 from tests.support.plain_http import TAKES_TOKEN
@@ -53,3 +54,9 @@ async def test_redirect_to_the_leader_needs_tls_or_loopback_too(monkeypatch):
             with pytest.raises(UsageError, match=VARIABLE):
                 await ledger.remove_member("node2")
     assert [] == leader.seen
+
+
+def test_command_with_its_own_cluster_ignores_the_token_of_another_cluster(monkeypatch):
+    monkeypatch.setenv("BITNEXUS_TOKEN", "secret")
+    clear_pins()
+    assert is_accepted("http://192.0.2.1:1")  # like a node in a network namespace
