@@ -97,11 +97,16 @@ def async_memory_ledger() -> AsyncMemoryLedger:
 
 
 @pytest.fixture
-def ledger_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LedgerCluster]:
-    """Start a cluster of real node processes for this test."""
+def ledger_cluster(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[LedgerCluster]:
+    """Start a cluster of real node processes for this test, and unset the ids of other clusters."""
     from bitnexus.cluster.chaos.scenario import convert
     from bitnexus.cluster.chaos.testbed import LedgerCluster, MarkerOptions, SessionOptions
+    from bitnexus.node.client.environment import CLUSTER_ID_VARIABLE, INCARNATION_VARIABLE
 
+    for name in (CLUSTER_ID_VARIABLE, INCARNATION_VARIABLE):
+        monkeypatch.delenv(name, raising=False)
     wanted = {
         "nodes": request.config.getoption("--ledger-nodes"),
         "postgres": request.config.getoption("--ledger-postgres"),

@@ -79,6 +79,24 @@ def test_a_history_that_breaks_a_rule_fails_the_test(tmp_path):
     assert f"Report: {report}\n" in told
 
 
+PINNED = """
+import os
+from bitnexus import Ledger
+
+os.environ.update(BITNEXUS_CLUSTER_ID="ab" * 32, BITNEXUS_INCARNATION="ab" * 32)
+
+def test_it(ledger_cluster):
+    for client in (ledger_cluster.blocking_client(), Ledger(ledger_cluster.urls)):
+        with client as ledger:
+            ledger.record_transaction(user_id="ada", kind="note", payload=1)
+"""
+
+
+def test_ids_that_pin_another_cluster_do_not_apply_to_a_fault_test(tmp_path):
+    code, output = run_pytest(tmp_path, "--ledger-nodes", "1", code=PINNED)
+    assert 0 == code, output
+
+
 @pytest.mark.thorough
 def test_a_fault_without_an_effect_fails_the_test(tmp_path):
     test = "def test_it(nemesis):\n    nemesis.lose_answers().now()\n"
