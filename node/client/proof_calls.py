@@ -53,6 +53,7 @@ class ProofCalls(HttpCalls):
         operation_id: IdLike,
         *,
         account: str | None = None,
+        balance: None = None,
         author: bool = False,
         allow: Collection[Outcome] = (),
         size: int | None = None,
@@ -62,6 +63,7 @@ class ProofCalls(HttpCalls):
         """Fetch and verify the proof of a transfer or of another operation.
 
         The proof discloses no balance, except the resulting state of `account` if you pass it.
+        Passing `balance` raises UsageError.
 
         With `author=True`, it also discloses the name of the token that sent the request, if the
         chain has that name. This needs a token without a scope.
@@ -80,6 +82,8 @@ class ProofCalls(HttpCalls):
             without_balance,
         )
 
+        if balance is not None:
+            raise UsageError("omit `balance`: a proof discloses a balance only with `account`")
         wanted, expected = as_uuid(operation_id), _cluster(cluster_id)
         path = f"{LEDGER_PATH}proofs/{wanted}/decision"
         parameters = query_of(account=account, size=size) | policy_parameters(policy)
