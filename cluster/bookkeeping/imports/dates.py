@@ -36,7 +36,9 @@ _NUMERIC: Final = re.compile(
     rf"{_WEEKDAY}([0-9]{{1,4}})[/.年-] ?([0-9]{{1,2}})[/.月-] ?([0-9]{{1,4}})[.日]?{_TIME}",
     re.IGNORECASE,
 )
-_SPACED: Final = re.compile(r"([0-9]{4} [0-9]{1,2} [0-9]{1,2}|[0-9]{1,2} [0-9]{1,2} [0-9]{4})\b")
+SPACED_DATE: Final = re.compile(
+    r"([0-9]{4} [0-9]{1,2} [0-9]{1,2}|[0-9]{1,2} [0-9]{1,2} [0-9]{4})\b"
+)
 """Requires a full year, because `20 11 12` is more likely a sort code."""
 _COMPACT: Final = re.compile(rf"([0-9]{{8}}|[0-9]{{6}}$)(?:([0-9]{{6}})(?:[.\[].*)?)?{_TIME}")
 _DAY: Final = r"(?P<day>[0-9]{1,2})(?:st|nd|rd|th)?"
@@ -66,7 +68,7 @@ def split_date(cell: str) -> WrittenDate | None:
     text = cell.strip()
     if len(text) > _MAX_CHARACTERS:
         return None
-    if _SPACED.match(text):
+    if SPACED_DATE.match(text):
         text = text.replace(" ", "-", 2)
     readings: dict[str, tuple[int, int, int] | None] = {}
     time = None

@@ -21,7 +21,7 @@ from bitnexus.cluster.bookkeeping.imports.balance_labels import Label, mentions_
 from bitnexus.cluster.bookkeeping.imports.balance_rows import MIN_SUMMED_ROWS
 from bitnexus.cluster.bookkeeping.imports.balances import BalanceCheck, Period
 from bitnexus.cluster.bookkeeping.imports.columns import Columns
-from bitnexus.cluster.bookkeeping.imports.dates import DateColumn, split_date
+from bitnexus.cluster.bookkeeping.imports.dates import SPACED_DATE, DateColumn, split_date
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.errors import (
     CellError,
@@ -222,6 +222,10 @@ class Table:
         ]
         if self.options.debit_values:  # Version 0.8 ignored a column that marks only money in.
             changes.append({"sign": None, "debit_values": None, "unsigned": "debit"})
+        if self._first_cells and SPACED_DATE.match(
+            self.columns.value("date", self._first_cells).strip()
+        ):
+            changes.append({"date": NO_COLUMN})  # Version 0.12 could not read such dates.
         for change in changes:
             options = FileOptions(**fields | change)
             with suppress(TableError):  # The earlier version also refused this reading.

@@ -60,6 +60,13 @@ def test_dates_can_have_spaces(days, command, file):
     assert ["2026-03-13", "2026-03-04"] == [row["date"] for row in command(line).documents]
 
 
+def test_spaced_dates_that_were_imported_as_text_stay_known(command, file):
+    file.write_text("Date,Amount,Currency\n13 03 2026,-1.50,PLN\n14 03 2026,-2.50,PLN\n")
+    line = f"import {file} --account lodz --counter-account lodz:fees --open-accounts"
+    command(f"{line} --date none")  # the only reading that 0.12.0 accepted
+    assert "2 known rows" in command(line, ExitCode.ALREADY_THERE).stderr
+
+
 @pytest.mark.parametrize(
     ("answer", "count"), [("--keep-rows 2", 2), ("--skip-rows 2 --balance none", 1)]
 )
