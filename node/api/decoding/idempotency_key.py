@@ -1,9 +1,11 @@
 """Handles the `Idempotency-Key` header of a request that records one transaction.
 
 Following draft-ietf-httpapi-idempotency-key-header, the value is a quoted string (RFC 8941), and
-reusing a key with a different body returns 422. An unquoted value is also accepted. The id is
-derived from the key, so a retry at any node returns the original outcome. A record's key belongs to
-its user, and an operation's key belongs to its kind and to the scope of the token.
+reusing a key with a different body returns 422. An unquoted value is also accepted. The transaction
+id is derived from the user and the key, so a retry at any node returns the original receipt.
+
+The id of a payment depends on its accounts, which an application can choose again for a retry. A
+node therefore first records a claim, which binds the key to one id.
 """
 
 from __future__ import annotations
@@ -14,15 +16,15 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from bitnexus.consensus.accounts.operations import decode_operation, operation_bytes
 from bitnexus.consensus.block import TRANSACTION_ID_BYTES
+from bitnexus.consensus.transaction import encode_transaction, transaction_id
 from bitnexus.node.api.decoding.transaction_decoder import read_submission
-from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error
+from bitnexus.node.api.messages.problems import ProblemKind, fault_error
 from bitnexus.node.protocol.input.operations import id_of_key
 from bitnexus.node.protocol.input.references import id_of_reference, uuid8
-from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
-from bitnexus.node.protocol.outcomes import Refusal, RefusalReason, TransactionState
-from bitnexus.storage.index.recent import user_of
+from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_text
+from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
+from bitnexus.storage.index.recent import outlines_of, user_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -31,10 +33,11 @@ if TYPE_CHECKING:
     from bitnexus.node.api.decoding.transaction_decoder import SubmitBody
     from bitnexus.node.keys.access import Users
     from bitnexus.node.protocol.outcomes import Outcome
-    from bitnexus.node.runtime.node import Node
 
 IDEMPOTENCY_KEY: Final = b"idempotency-key"
 MAX_KEY_CHARACTERS: Final = 255
+CLAIM_RECORD: Final = ("idempotency-keys", "claim")
+"""The user and the kind of a claim."""
 _PLACE: Final = "header.idempotency-key"
 _QUOTED: Final = re.compile(r'"((?:[ !#-\[\]-~]|\\["\\])*+)"')
 _BARE: Final = re.compile(r"[!#-+\--:<-~]++")
@@ -82,22 +85,15 @@ async def read_with_key(body: bytes, key: str) -> SubmitBody:
     return msgspec.structs.replace(submission, transactions=[named])
 
 
-async def with_key_id(
-    node: Node, scope: Users | None, requested: Requested, key: str, timeout_s: float
-) -> Requested:
-    """Give an unsigned operation without an id the id of its Idempotency-Key.
-
-    The id ignores the accounts, because an application can choose them again for a retry. Releases
-    up to 0.12.0 used the id of the body's `key`, so that id applies if it is already in use.
-    """
-    operation = decode_operation(requested.content)
-    identifier = id_of_key(operation.kind, operation.user_id, key)
-    await node.read_barrier(timeout_s=timeout_s)
-    if (await node.lookup(identifier)).state is TransactionState.UNKNOWN:
-        fields = ("idempotency-key", operation.kind, None if scope is None else scope.patterns, key)
-        identifier = uuid8(sha256(msgspec.msgpack.encode(fields)).digest())
-    raw = operation_bytes(msgspec.structs.replace(operation, id=identifier))
-    return msgspec.structs.replace(requested, content=raw, raw=raw, has_id=True, key=key)
+def claim_of(payment: Requested, key: str, scope: Users | None) -> bytes:
+    """Return the record that binds a key to a payment's id, for one kind of payment and scope."""
+    fields = ("idempotency-key", payment.kind, None if scope is None else scope.patterns, key)
+    return encode_transaction(
+        transaction_id=uuid8(sha256(msgspec.msgpack.encode(fields)).digest()),
+        user_id=CLAIM_RECORD[0],
+        kind=CLAIM_RECORD[1],
+        payload={"id": uuid_text(transaction_id(payment.raw))},
+    )
 
 
 def check_reuse(transactions: Iterable[bytes], key: str, outcomes: Iterable[Outcome]) -> None:
@@ -105,11 +101,8 @@ def check_reuse(transactions: Iterable[bytes], key: str, outcomes: Iterable[Outc
     for raw, outcome in zip(transactions, outcomes, strict=True):
         if not isinstance(outcome, Refusal) or outcome.reason is not RefusalReason.CONFLICT:
             continue
-        if outcome.id == id_of_reference(user_of(raw).decode(), key):
-            raise reuse_error(outcome)
-
-
-def reuse_error(conflict: Refusal) -> ProblemError:
-    """Build the error for a conflict of the id that the header has given to a request."""
-    detail = f"was already used with a different body: {conflict.detail}"
-    return fault_error(ProblemKind.INVALID_CONTENT, _PLACE, detail)
+        (outline,) = outlines_of([raw])
+        scope = outline.user_id
+        if outcome.id in {id_of_reference(scope, key), id_of_key(outline.kind, scope, key)}:
+            detail = f"was already used with a different body: {outcome.detail}"
+            raise fault_error(ProblemKind.INVALID_CONTENT, _PLACE, detail)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from bitnexus.consensus.transaction import transaction_id
-from bitnexus.node.api.decoding.idempotency_key import read_key, reuse_error, with_key_id
+from bitnexus.node.api.decoding.idempotency_key import check_reuse, claim_of, read_key
 from bitnexus.node.api.decoding.operation_decoder import read_batch, read_operation, read_operations
 from bitnexus.node.api.handlers.reads import read_id, slot
 from bitnexus.node.api.handlers.submit import refuse_slowly_while_full, refused_batch
@@ -129,20 +129,17 @@ async def _decide(api: ApiContext, request: ApiRequest, kind: str, **in_path: ob
     """Record the operation in a request body. Raises ProblemError if it has no outcome."""
     key = read_key(request.headers)
     await refuse_slowly_while_full(api)
-    requested = read_operation(request.body, kind, **in_path)
-    if requested.has_id:
-        key = None
-    elif key is None:
-        _require_ids([requested], ", or send the header Idempotency-Key")
-    else:
-        timeout_s = request.query.integer("timeout_ms") / 1000
-        requested = await with_key_id(api.node, request.client.users, requested, key, timeout_s)
+    requested, claim = read_operation(request.body, kind, **in_path), None
+    if key is not None and not requested.has_id:
+        requested = read_operation(request.body, kind, key, **in_path)
+        claim = claim_of(requested, key, request.client.users) if kind in _PAYMENT_KINDS else None
+    _require_ids([requested], ", or send the header Idempotency-Key")
     call = WriteCall(api, request)
-    (outcome,) = await call.record([requested])
+    (outcome,) = await call.record([requested], claim=claim)
     if isinstance(outcome, Refusal):
         outcome = await call.conflicts.explain(outcome, [requested])
-        if key is not None and outcome.reason is RefusalReason.CONFLICT:
-            raise reuse_error(outcome)
+        if key is not None:
+            check_reuse([requested.raw], key, [outcome])
         raise ProblemError(refusal_problem(outcome))
     return outcome
 

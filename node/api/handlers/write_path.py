@@ -6,6 +6,7 @@ The HTTP server schedules every step of a write fairly, so `asyncio.sleep(0)` en
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
@@ -64,11 +65,15 @@ class WriteCall:
         """Explains this request's conflicts."""
         return ConflictExplainer(self._api.node.books, self._request.client)
 
-    async def record(self, members: _Members, *, is_group: bool = False) -> list[Decided | Refusal]:
-        """Submit operations, unless any of them is forbidden."""
+    async def record(
+        self, members: _Members, *, is_group: bool = False, claim: bytes | None = None
+    ) -> list[Decided | Refusal]:
+        """Submit operations, unless any of them is forbidden. `claim` is recorded before them."""
         checked = self._authorizer.representatives(members)
         if problem := await self._authorizer.first_rejection(checked, is_group=is_group):
             raise ProblemError(problem)
+        if claim is not None:
+            await self._record_claim(claim, transaction_id(members[0].raw))
         outcomes = await self._submit(members)
         if is_group and (refusal := group_refusal(outcomes)) is not None:
             raise ProblemError(await self._problem(refusal, members))
@@ -152,6 +157,21 @@ class WriteCall:
 
     async def _problem(self, refusal: Refusal, members: _Members) -> Problem:
         return refusal_problem(await self.conflicts.explain(refusal, members))
+
+    async def _record_claim(self, claim: bytes, payment_id: bytes) -> None:
+        """Raise ProblemError unless the claim of an Idempotency-Key or its payment is recorded."""
+        node = self._api.node
+        (outcome,) = await node.submit([claim], timeout_s=self._request.begin_submit())
+        if not isinstance(outcome, Refusal):
+            return
+        if is_taken := outcome.reason is RefusalReason.CONFLICT:
+            await node.read_barrier(timeout_s=self._request.begin_submit())
+        if (await node.lookup(payment_id)).receipt is not None:
+            return  # a payment that was recorded without a claim keeps its outcome
+        if is_taken:
+            detail = "was already used with a different body: other accounts or another original"
+            raise fault_error(ProblemKind.INVALID_CONTENT, "header.idempotency-key", detail)
+        raise ProblemError(refusal_problem(replace(outcome, id=payment_id)))
 
     async def _record_part(self, members: _Members, groups: Sequence[_Members]) -> Results:
         problems = await self._authorizer.rejections(members)

@@ -21,6 +21,7 @@ from bitnexus.consensus.transaction import (
     MAX_USER_ID_BYTES,
     TOKEN_KIND,
 )
+from bitnexus.node.api.decoding.idempotency_key import CLAIM_RECORD
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.messages.query import TextParam
 from bitnexus.node.api.messages.reply import encode_json
@@ -56,8 +57,8 @@ FILTER_PARAMETERS: Final = (
 EVENT_END: Final = b"]}\n\n"
 """The bytes that close the last list, the JSON object and the event."""
 _DECISION_LISTS: Final = ("transfers", "accounts", "locks")
-_TOKEN_RECORD: Final = (CLUSTER_USER_ID, TOKEN_KIND)
-"""Only a stream with the prefix `cluster` gets these records, which are no application's data."""
+_OWN_RECORDS: Final = frozenset({(CLUSTER_USER_ID, TOKEN_KIND), CLAIM_RECORD})
+"""These records are no application's data. Only a stream whose prefix is their user gets them."""
 _MAX_SEARCHES: Final = 64
 """A block's bytes are not searched for the patterns of a larger scope."""
 
@@ -110,7 +111,7 @@ class TransactionFilter:
                 row.user_id.startswith(prefixes)
                 and (not kinds or row.kind in kinds)
                 and (scope is None or row.user_id in scope)
-                and (CLUSTER_USER_ID in prefixes or (row.user_id, row.kind) != _TOKEN_RECORD)
+                and (row.user_id in prefixes or (row.user_id, row.kind) not in _OWN_RECORDS)
             ):
                 yield separator + (row.data if scope is None else row.scoped_data)
                 separator = b","

@@ -1,5 +1,7 @@
 """A payment over HTTP has an id, and one Idempotency-Key pays once."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from bitnexus.node.api.routes import ROUTES
@@ -90,6 +92,53 @@ def test_a_header_finds_the_payment_that_an_earlier_release_recorded(http, kind)
     key = fresh("order")
     first = http.write(kind, body | {"key": key})
     assert first["id"] == http.write(kind, body, **with_key(key))["id"]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_an_earlier_release_finds_the_payment_of_a_header(http, kind):
+    body, _ = payment(http.ledger, kind)
+    key = fresh("order")
+    first = http.write(kind, body, **with_key(key))
+    assert first["id"] == http.write(kind, body | {"key": key})["id"]
+
+
+def test_payments_of_an_earlier_release_can_share_a_key(http):
+    key, bodies = fresh("order"), [payment(http.ledger, "transfer")[0] for _ in range(2)]
+    paid = [http.write("transfer", body | {"key": key})["id"] for body in bodies]
+    assert paid == [http.write("transfer", body, **with_key(key))["id"] for body in bodies]
+
+
+def test_a_retry_with_a_token_of_another_scope_pays_once(http):
+    body, payer = payment(http.ledger, "transfer")
+    key, token = fresh("order"), http.ledger.issue_token(fresh("app"), may="pay", users=payer)
+    first = http.write("transfer", body, **with_key(key, token.secret))
+    assert first["id"] == http.write("transfer", body, **with_key(key))["id"]
+
+
+def test_concurrent_requests_with_one_header_pay_once(http):
+    payments, header = [payment(http.ledger, "transfer") for _ in range(8)], with_key(fresh("cart"))
+    with ThreadPoolExecutor(len(payments)) as pool:
+        for body, _ in payments:
+            pool.submit(http.write, "transfer", body, **header)
+    assert -1 == sum(http.ledger.account(payer).balance for _, payer in payments)
+
+
+def test_a_forbidden_payment_claims_no_key(http):
+    (own, payer), (foreign, _) = payment(http.ledger, "transfer"), payment(http.ledger, "transfer")
+    header = with_key("cart", http.ledger.issue_token(fresh("app"), may="pay", users=payer).secret)
+    with pytest.raises(RefusedError, match="has no access"):
+        http.write("transfer", foreign, **header)
+    assert "posted" == http.write("transfer", own, **header)["status"]
+
+
+def test_a_filtered_stream_omits_claims(http):
+    body, _ = payment(http.ledger, "transfer")
+    start = http.ledger.account(body["from"]).read_index + 1
+    paid = http.write("transfer", body, **with_key(fresh("order")))
+    with http.site.http.stream("GET", "events", params={"from": start, "user_prefix": ""}) as reply:
+        first = next(line for line in reply.iter_lines() if line.startswith("data:"))
+    assert paid["id"] in first
+    assert "idempotency-keys" not in first
 
 
 def test_a_key_belongs_to_the_scope_and_survives_a_new_token(http):

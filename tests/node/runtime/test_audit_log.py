@@ -139,7 +139,8 @@ async def test_refund_that_commits_without_a_response(books, logged, monkeypatch
 
     monkeypatch.setattr(books.node, "submit", lose)
     options = {"token": "shop", "headers": {"Idempotency-Key": "needs-a-task"}}
-    request = asyncio.create_task(books.post(f"transfers/{paid}/reverse", {}, **options))
+    body = {"id": "0190a5d0-c8e2-7cc0-8a9b-000000000017"}
+    request = asyncio.create_task(books.post(f"transfers/{paid}/reverse", body, **options))
     handler = await committed
     before = logged("event client original")
     (timed_out.set if ending == "timeout" else handler.cancel)()  # as after a connection reset
