@@ -70,9 +70,13 @@ def test_all_parts_have_the_first_block(via, read, monkeypatch):
     check(read, via, *busy_books(via.ledger, monkeypatch))
 
 
-@pytest.mark.parametrize("read", ["python get_accounts", "python accounts"])
-def test_a_node_of_the_previous_release_also_yields_one_block(python, read, monkeypatch):
-    check(read, python, *busy_books(python.ledger, monkeypatch, has_at_index=False))
+@pytest.mark.parametrize(
+    ("via", "read"),
+    [(read.split()[0], read) for read in READS if "trial_balance" not in read],
+    indirect=["via"],
+)
+def test_a_node_of_the_previous_release_also_yields_one_block(via, read, monkeypatch):
+    check(read, via, *busy_books(via.ledger, monkeypatch, has_at_index=False))
 
 
 def test_a_short_list_takes_one_request(python, monkeypatch):

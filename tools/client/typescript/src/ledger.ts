@@ -1,6 +1,6 @@
 // `Ledger`: builds each request, checks that the response belongs to it, and reports a true outcome.
 import { checked, pathSegment, splitNames } from "./arguments.js";
-import { BatchError, ConflictError, DeclinedError, InvalidContentError, RejectedError, UnknownOutcomeError } from "./errors.js";
+import { BatchError, ConflictError, DeclinedError, InvalidContentError, NotFoundError, RejectedError, UnknownOutcomeError } from "./errors.js";
 import { followEvents, type LedgerEvent } from "./events.js";
 import type * as api from "./generated.js";
 import { idToUuid, memberUuid, newId } from "./ids.js";
@@ -139,7 +139,8 @@ export class Ledger {
       const [part] = pending.splice(0, 1);
       const read = matching((page: api.AccountPage) => page.accounts?.every(({ account }) => part.includes(account)));
       try {
-        const page = await this.#nodes.send({ path: `${BASE}accounts`, query: { ...freshness, names: JSON.stringify(part) }, read }, this.#begin(options));
+        const send = (at: api.AccountsQuery) => this.#nodes.send({ path: `${BASE}accounts`, query: { ...at, names: JSON.stringify(part) }, read }, this.#begin(options));
+        const page = await this.#accountsAt(freshness, send, options);
         for (const account of page.accounts) found.set(account.account, account);
         freshness.at_index = page.read_index;
       } catch (error) {
@@ -164,7 +165,8 @@ export class Ledger {
 
   /** Yields the accounts that match the filters, sorted by name and as of one block. */
   async *accounts(query: api.AccountsQuery = {}, options?: CallOptions): AsyncGenerator<api.Account, void> {
-    const read = (next: api.AccountsQuery) => this.accountsPage(next === query ? next : { ...next, at_index: next.min_index }, options);
+    const send = (at: api.AccountsQuery) => this.accountsPage(at, options);
+    const read = (next: api.AccountsQuery) => (next === query ? send(next) : this.#accountsAt({ ...next, at_index: next.min_index }, send, options));
     for await (const page of pages(query, read)) yield* page.accounts;
   }
 
@@ -277,6 +279,28 @@ export class Ledger {
   /** Fetches and verifies the proof of all entries in a period. */
   async statementProof(account: string, request: proofs.StatementProofRequest = {}, options?: CallOptions): Promise<proofs.ProvedStatement> {
     return proveAccount(this.#nodes, this.#begin(options), account, { ...checked(request, "StatementProofRequest", "request"), balance_only: false });
+  }
+
+  /** Reads a page of accounts as of `query.at_index`. A node of 0.12.0 takes that parameter only for a single account. */
+  async #accountsAt(query: api.AccountsQuery, send: (query: api.AccountsQuery) => Promise<api.AccountPage>, options?: CallOptions): Promise<api.AccountPage> {
+    const { at_index, ...rest } = query;
+    if (at_index === undefined) return send(query);
+    try {
+      return await send(query);
+    } catch (error) {
+      if (!(error instanceof RejectedError && error.message.includes("query.at_index"))) throw error;
+    }
+    const page = await send({ ...rest, min_index: at_index });
+    if (page.read_index === at_index) return page;
+    const accounts: api.Account[] = [];
+    for (const { account } of page.accounts) {
+      try {
+        accounts.push(await this.account(account, { at_index }, options));
+      } catch (error) {
+        if (!(error instanceof NotFoundError)) throw error;
+      }
+    }
+    return { ...page, accounts, read_index: at_index };
   }
 
   #begin(options: CallOptions = {}): Call {
