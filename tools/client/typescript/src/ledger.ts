@@ -127,7 +127,7 @@ export class Ledger {
 
   /** Returns an account with its balance, now or at an earlier time. A day is a booking date. Throws NotFoundError. */
   async account(name: string, query: api.AccountQuery = {}, options?: CallOptions): Promise<api.Account> {
-    return this.#get(`accounts/${pathSegment(name)}`, "AccountQuery", query, options, (result: api.Account) => isAccount(result, name));
+    return this.#get(`accounts/${pathSegment(name)}`, "AccountQuery", withBasis(query, "AccountQuery"), options, (result: api.Account) => isAccount(result, name));
   }
 
   /** Returns accounts by name, in the given order and as of one block. Missing and forbidden accounts are omitted. */
@@ -176,7 +176,7 @@ export class Ledger {
 
   /** Yields an account's entries, each with the resulting balance, newest first. */
   async *entries(account: string, query: api.EntriesQuery = {}, options?: CallOptions): AsyncGenerator<api.Entry, void> {
-    for await (const page of pages(query, (next) => this.entriesPage(account, next, options))) yield* page.entries;
+    for await (const page of pages(withBasis(query, "EntriesQuery"), (next) => this.entriesPage(account, next, options))) yield* page.entries;
   }
 
   async entriesPage(account: string, query: api.EntriesQuery = {}, options?: CallOptions): Promise<api.EntryPage> {
@@ -196,7 +196,7 @@ export class Ledger {
   /** Returns the accounts of all pages as of one block, and the exact sums of their balances per currency. */
   async trialBalance(query: api.TrialBalanceQuery = {}, options?: CallOptions): Promise<api.TrialBalance> {
     const all: api.TrialBalance[] = [];
-    const first = { limit: LARGEST_PAGE, ...checked(query, "TrialBalanceQuery", "query") };
+    const first = { limit: LARGEST_PAGE, ...withBasis(query, "TrialBalanceQuery") };
     for await (const page of pages(first, (next) => this.trialBalancePage(next, options))) all.push(page);
     return { ...all[0], accounts: all.flatMap((page) => page.accounts), sums: sumByCurrency(all.flatMap((page) => page.sums)), next: null };
   }
@@ -372,6 +372,14 @@ function listRequest<T>(
     return convert(results);
   };
   return { method: "POST", path: `${BASE}operations`, body: JSON.stringify(body), uuids, read };
+}
+
+/** Returns a checked query that selects its days by booking date at a node of any release. A cursor keeps its own selection. */
+function withBasis<Query extends { at?: string; from?: string; to?: string; by?: string; after?: string }>(query: Query, shape: string): Query {
+  const copy = checked(query, shape, "query");
+  const ends = [copy.at, copy.from, copy.to].filter((end) => end !== undefined);
+  const isDated = copy.after === undefined && ends.length > 0 && !ends.some((end) => end.includes(":"));
+  return isDated ? { by: "date", ...copy } : copy;
 }
 
 /** Yields all pages of a list. No page is older than the previous page, at any node. */
