@@ -129,7 +129,7 @@ async def _decide(api: ApiContext, request: ApiRequest, kind: str, **in_path: ob
     """Record the operation in a request body. Raises ProblemError if it has no outcome."""
     key = read_key(request.headers)
     await refuse_slowly_while_full(api)
-    requested, claim = read_operation(request.body, kind, **in_path), None
+    requested, claim = read_operation(request.body, kind, None, **in_path), None
     if key is not None and not requested.has_id:
         requested = read_operation(request.body, kind, key, **in_path)
         claim = claim_of(requested, key, request.client.users) if kind in _PAYMENT_KINDS else None
