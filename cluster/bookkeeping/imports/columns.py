@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.cluster.bookkeeping.imports import arithmetic
 from bitnexus.cluster.bookkeeping.imports.amounts import currency_code, split_amount
 from bitnexus.cluster.bookkeeping.imports.currencies import CurrencyColumns
-from bitnexus.cluster.bookkeeping.imports.dates import split_date
+from bitnexus.cluster.bookkeeping.imports.dates import SPACED_DATE, split_date
 from bitnexus.cluster.bookkeeping.imports.errors import QuestionError, TableError
 from bitnexus.cluster.bookkeeping.imports.header import (
     is_money,
@@ -137,8 +137,21 @@ class Columns:
         return len(self._sample) >= _MIN_CONSTANT_ROWS and len(values) == 1 and "" not in values
 
     def date_candidates(self) -> list[int]:
-        """Return the unassigned columns that contain dates."""
-        return [at for at in self.unassigned() if self._has(at, _is_date)]
+        """Return the unassigned columns that contain dates.
+
+        Spaced dates count only if a table needs them. Version 0.12 read the other tables without
+        them, and another date would change the ids of the recorded rows.
+        """
+        dated = [at for at in self.unassigned() if self._has(at, _is_date)]
+        is_needed = self.is_statement and self._options.moves_money
+        if "date" in self.roles:
+            is_needed = self.has_spaced_dates(self.roles["date"])
+        return [at for at in dated if is_needed or not self.has_spaced_dates(at)]
+
+    def has_spaced_dates(self, at: int) -> bool:
+        """Return whether a column's dates are all written like `13 03 2026`."""
+        dates = [cell.strip() for cell in self._cells(at) if split_date(cell)]
+        return bool(dates) and all(map(SPACED_DATE.match, dates))
 
     def _select(self, role: str, value: str) -> None:
         """Apply an option that selects a column by its name or number, or sets a constant."""
@@ -223,6 +236,7 @@ class Columns:
             return
         named = self._named("date")
         dated = [at for at in named if any(map(split_date, self._cells(at)))]
+        dated = [at for at in dated if not self.has_spaced_dates(at)]  # See `date_candidates`.
         certain = [at for at in named if fold(self.names[at]) not in _WEAK_DATE_NAMES]
         self._assign("date", dated or certain)
         if self.has_amount or self._questions:

@@ -21,7 +21,7 @@ from unicodedata import normalize
 import msgspec
 
 from bitnexus.cluster.bookkeeping.imports.amounts import magnitude, split_amount
-from bitnexus.cluster.bookkeeping.imports.dates import split_date
+from bitnexus.cluster.bookkeeping.imports.dates import SPACED_DATE, split_date
 from bitnexus.cluster.bookkeeping.imports.entries import (
     BATCH_TRANSACTIONS,
     Fault,
@@ -163,7 +163,8 @@ def normalized(cell: str) -> str:
         except CellError:
             return text
         return number_text(value.copy_negate() if amount.sign in {"-", "DR"} else value)
-    if (written := split_date(text)) is not None:
+    # The ids that version 0.12 recorded have a spaced date as text.
+    if not SPACED_DATE.match(text) and (written := split_date(text)) is not None:
         year, month, day = next(iter(written.readings.values()))
         text = f"{year % _CENTURY}/{min(month, day)}/{max(month, day)}"
         return text + _clock(written.time).removesuffix(" 0:00")

@@ -21,7 +21,7 @@ from bitnexus.cluster.bookkeeping.imports.balance_labels import Label, mentions_
 from bitnexus.cluster.bookkeeping.imports.balance_rows import MIN_SUMMED_ROWS
 from bitnexus.cluster.bookkeeping.imports.balances import BalanceCheck, Period
 from bitnexus.cluster.bookkeeping.imports.columns import Columns
-from bitnexus.cluster.bookkeeping.imports.dates import SPACED_DATE, DateColumn, split_date
+from bitnexus.cluster.bookkeeping.imports.dates import DateColumn, split_date
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.errors import (
     CellError,
@@ -222,10 +222,12 @@ class Table:
         ]
         if self.options.debit_values:  # Version 0.8 ignored a column that marks only money in.
             changes.append({"sign": None, "debit_values": None, "unsigned": "debit"})
-        if self._first_cells and SPACED_DATE.match(
-            self.columns.value("date", self._first_cells).strip()
-        ):
+        if self.is_dated and self.columns.has_spaced_dates(self.columns.roles["date"]):
             changes.append({"date": NO_COLUMN})  # Version 0.12 could not read such dates.
+        code = self.columns.constants.get("currency")
+        for at, cell in enumerate(self._first_cells):
+            if cell.strip() == code and self.columns.currencies.is_original(at):
+                changes.append({"currency": str(at + 1)})  # Version 0.12 chose such a column.
         for change in changes:
             options = FileOptions(**fields | change)
             with suppress(TableError):  # The earlier version also refused this reading.
@@ -717,7 +719,7 @@ class Table:
 
 def _reading(columns: Columns, options: FileOptions) -> tuple[object, ...]:
     """Return the choices that determine the ids and the amounts of a table's rows."""
-    roles = ("date", "amount", "debit", "credit", "sign", "fee")
+    roles = ("date", "amount", "debit", "credit", "sign", "fee", "currency")
     return (
         *map(columns.roles.get, roles),
         options.unsigned == "debit",

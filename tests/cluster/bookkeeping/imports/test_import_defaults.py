@@ -2,6 +2,7 @@
 
 import pytest
 
+from bitnexus.cluster.bookkeeping.imports.staging import normalized
 from bitnexus.cluster.errors import ExitCode
 from tests.cluster.bookkeeping.imports.bank_files import ENTRIES, ofx
 from tests.node.books_stage import served_books
@@ -98,3 +99,26 @@ def test_dry_run_fails_like_the_import_on_a_chain_of_format_1(file, tmp_path):
     assert 0 != real.code
     assert real.code == dry.code
     assert "`bitnexus cluster upgrade`" in dry.error
+
+
+def test_spaced_date_is_text_in_the_id_of_a_row():
+    assert "13 03 2026" == normalized(" 13  03 2026")  # the value in the ids of 0.12.0
+
+
+@pytest.mark.parametrize(
+    ("header", "cells", "day"),
+    [("Created", "13 03 2026", None), ("Booked,Date", "13 03 2026,2026-03-14", "2026-03-14")],
+)
+def test_list_keeps_the_date_that_it_had_without_spaced_dates(
+    header, cells, day, served, command, file
+):
+    bank, ada, _ = served.open()
+    file.write_text(f"from,to,amount,currency,{header}\n{bank},{ada},1.50,EUR,{cells}\n")
+    assert day == command(f"import {file} --dry-run --json").document.get("date")
+
+
+def test_rows_that_were_read_with_their_original_currency_stay_known(command, file):
+    file.write_text("Date,Purchase amount,Purchase currency,Amount\n2026-03-02,-1.50,EUR,-1.50\n")
+    line = f"import {file} --account visa --counter-account visa:shops --open-accounts"
+    command(f"{line} --currency 3")  # the column that 0.12.0 chose
+    assert "0 recorded, 1 known" in command(f"{line} --currency =EUR --rest").stdout
