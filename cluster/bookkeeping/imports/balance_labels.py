@@ -26,9 +26,14 @@ _PAYMENT: Final = re.compile(
     r"transfer|\b(xfer|trf)\b|traspaso|payout|sweep|autopay|ausgleich|top.?up|recarga|ricarica"
     r"|пополнени|invoice|fattur|factur|rechnung\b|\b(inv|ft)\."
 )
+_CARRIED: Final = re.compile(
+    r"transfer(red|id[oa])|abrechnung|\b(last|prior|previous)\b|letzte|vorig|anterior|pr[eé]c[eé]dent"
+)
+"""These words outweigh a word for a payment, as in `Balance from last invoice`."""
 _WORD: Final = re.compile(r"[^\W\d_]+")
 _LABEL_CHARACTERS: Final = 200
 _NAME_WORDS: Final = 3
+_SHARED_WORDS: Final = 2
 
 
 class Label(IntEnum):
@@ -52,6 +57,12 @@ def names_payment(text: str) -> bool:
     return _PAYMENT.search(text.lower()) is not None
 
 
+def are_paired(first: str, second: str) -> bool:
+    """Return whether two texts differ but share words, like `Start of month` and `End of month`."""
+    words, others = (set(_WORD.findall(text.lower())) for text in (first, second))
+    return words != others and len(words & others) >= _SHARED_WORDS
+
+
 def rate_label(cell: str) -> Label:
     """Return the evidence that a cell labels a balance."""
     if not mentions_balance(cell):
@@ -60,4 +71,4 @@ def rate_label(cell: str) -> Label:
     starts = list(accumulate(map(fold, _WORD.findall(text)[:_NAME_WORDS])))
     if "balance" in summary_labels(starts) or _TERM.search(text):
         return Label.TERM
-    return Label.NONE if names_payment(text) else Label.MENTION
+    return Label.NONE if names_payment(text) and not _CARRIED.search(text) else Label.MENTION

@@ -12,7 +12,12 @@ from decimal import Decimal
 from itertools import combinations, permutations, product
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from bitnexus.cluster.bookkeeping.imports.balance_labels import Label, names_payment
+from bitnexus.cluster.bookkeeping.imports.balance_labels import (
+    Label,
+    are_paired,
+    mentions_balance,
+    names_payment,
+)
 from bitnexus.cluster.bookkeeping.imports.balances import exact_sum, rounded
 from bitnexus.cluster.bookkeeping.imports.errors import RowFinding
 from bitnexus.node.protocol.amounts import EXACT
@@ -55,14 +60,18 @@ class BalanceRows:
         self._total = Decimal(0)
         self._stated: deque[tuple[int, Decimal]] = deque(maxlen=_MAX_STATED)
         """The row and the value of each possible balance that is not read as a transaction."""
+        self._stated_texts: deque[str] = deque(maxlen=_MAX_STATED)
+        """The memos of those rows, unless they have a known word for a balance."""
         self._labeled: list[AmountRow] = []
         self._unlabeled_total = Decimal(0)
         self._unlabeled_count = 0
         self._last_unlabeled: AmountRow | None = None
 
-    def add_stated(self, row: int, values: Sequence[Decimal]) -> None:
+    def add_stated(self, row: int, values: Sequence[Decimal], text: str) -> None:
         """Add the numbers of a skipped row, without the zero that fills an unused column."""
         self._stated.extend((row, value) for value in list(filter(None, values)) or values[:1])
+        if not mentions_balance(text):
+            self._stated_texts.append(text)
 
     def add(self, row: AmountRow) -> None:
         """Add the next row."""
@@ -128,7 +137,8 @@ class BalanceRows:
         if {row.day for row in self._ends} != {row.day for row in self._by_date}:
             candidates.update(self._by_date)
         for opening, closing in permutations(candidates, 2):
-            is_plausible = is_long or opening.label or closing.label
+            is_labeled = opening.label or closing.label or are_paired(opening.text, closing.text)
+            is_plausible = is_long or is_labeled
             if is_plausible and opening.day <= (closing if opening.label else self._by_date[0]).day:
                 for payments in self._payments(unlabeled, opening, closing):
                     yield from self._as_pair(opening, payments, closing)
@@ -154,9 +164,10 @@ class BalanceRows:
             yield opening
 
     def _follows_stated(self, row: AmountRow, payments: Decimal, stated: Decimal) -> bool:
-        if _same_size(self._total, stated):  # From a balance of zero, every row would follow.
-            return False
         other_end = max(self._ends, key=lambda end: abs(end.row - row.row))
+        if _same_size(self._total, stated):  # From a balance of zero, every row would follow.
+            is_paired = any(are_paired(row.text, text) for text in self._stated_texts)
+            return is_paired and row.day < other_end.day
         if row.day < other_end.day:
             return _connects(row.amount, payments, stated)
         return any(_closes(value, payments, row) for value in (stated, stated.copy_negate()))

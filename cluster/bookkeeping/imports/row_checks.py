@@ -74,7 +74,7 @@ class RowChecks:
                 values[0] = self._money.read(cells).value
         with suppress(CellError):
             major = [self._money.in_major_units(n, currency) for n in values if n is not None]
-            self._balance_rows.add_stated(row, major)
+            self._balance_rows.add_stated(row, major, self._columns.value("memo", cells))
 
     def add_amount(
         self, row: int, cells: list[str], day: str | None, amount: Decimal, *, is_kept: bool

@@ -150,6 +150,12 @@ def test_balance_stops_the_import_until_it_is_skipped_or_kept(text, rows, previe
         (table("Text,Amount,Balance", "Balance top-up,50,50.00", "a,-1,49.00", "b,-2,47.00"), []),
         (table("Text,Amount,Balance", "From Ada,50,50.00", "a,-1,49.00", "b,-2,47.00"), []),
         (table("Text,Amount,Balance", "Algseis,50,", "a,-1,49.00", "b,-2,47.00"), [2]),
+        (statement("Saldo letzte Abrechnung,-500.00", *PAYMENTS), [2]),
+        (statement("Balance transferred from page 1,-500.00", *PAYMENTS), [2]),
+        (statement("Solde facture précédente,-500.00", *PAYMENTS), [2]),
+        (statement("Balance from last invoice,-500.00", *PAYMENTS), [2]),
+        (statement("Start of month,-500.00", "a,-1.50", "End of month,-501.50"), [2, 4]),
+        (statement("Card payment 1,-1.50", "Card payment 2,-2.50", "Card payment 3,-4.00"), []),
         (statement("Balance top-up,25.00", *PAYMENTS, "Balance top-up,30.00"), []),
         (statement("a,-7.50", "b,-7.50", "c,-7.50", "d,-7.50"), []),
         (statement(*PAYMENTS, "Balance due,-1138.40"), [5]),
@@ -174,6 +180,12 @@ def test_month_without_payments_has_two_equal_balances(preview):
     result = preview(statement("Anfangssaldo März,-50.00", "Endsaldo März,-50.00"))
     assert ExitCode.INPUT == result.code
     assert [2, 3] == reported_rows(result)
+
+
+@pytest.mark.parametrize(("first", "code"), [("Start of month", ExitCode.INPUT), ("Deposit", 0)])
+def test_skipped_closing_balance_reveals_its_opening_but_not_a_deposit(first, code, preview):
+    text = statement(f"{first},5000.00", *PAYMENTS, "End of month,6141.60")
+    assert code == preview(text, "--skip-rows 6").code
 
 
 def test_one_error_lists_all_balances(preview):

@@ -23,13 +23,6 @@ EXCEPTIONS = (
         "It cannot be distinguished from an earlier statement of the second account.",
     ),
     KnownCases(
-        "balance_rows",
-        {5, 43, 127, 172},
-        WRONG,
-        "The opening balance has no known label, and the user skipped only the closing balance. "
-        "The row cannot be distinguished from a new account's first deposit.",
-    ),
-    KnownCases(
         "currencies",
         {67},
         WRONG,
