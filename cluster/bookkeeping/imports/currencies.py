@@ -70,10 +70,10 @@ class StatedCurrency(NamedTuple):
 
     def contradicts(self, booked: str) -> bool:
         """Return whether the amount would be booked in another currency."""
-        if booked not in DECIMALS:  # An asset such as USDC can be stated in its pegged currency.
-            return self.code not in SHARED_SYMBOLS and self.code not in booked
         if self.code in SHARED_SYMBOLS:
             return not re.fullmatch(SHARED_SYMBOLS[self.code], booked)
+        if booked not in DECIMALS:  # An asset such as USDC can be stated in its pegged currency.
+            return self.code not in booked
         return self.code != booked
 
     def finding(self, row: int, booked: str | None, other_codes: list[str]) -> RowFinding:

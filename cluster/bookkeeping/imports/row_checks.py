@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.bookkeeping.imports.amounts import split_amount
+from bitnexus.cluster.bookkeeping.imports.amounts import SHARED_SYMBOLS, split_amount
 from bitnexus.cluster.bookkeeping.imports.arithmetic import number
 from bitnexus.cluster.bookkeeping.imports.balance_labels import Label, mentions_balance, rate_label
 from bitnexus.cluster.bookkeeping.imports.balance_rows import AmountRow, BalanceRows
@@ -17,6 +17,7 @@ from bitnexus.cluster.bookkeeping.imports.dates import split_date
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, RowFinding, TableError
 from bitnexus.cluster.bookkeeping.imports.header import is_money, split_unit
 from bitnexus.cluster.bookkeeping.imports.rows import NumberCell
+from bitnexus.consensus.currencies import DECIMALS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -103,6 +104,8 @@ class RowChecks:
             return
         if "currency" not in columns.roles and not any(found.is_certain for found in stated):
             stated += self._headings
+        if currency and currency not in DECIMALS:  # A named asset, such as DAI, can use any symbol.
+            stated = [found for found in stated if found.code not in SHARED_SYMBOLS]
         for found in stated:
             if currency is None or found.contradicts(currency):
                 self._stated.setdefault((account, currency, found), row)

@@ -122,3 +122,16 @@ def test_rows_that_were_read_with_their_original_currency_stay_known(command, fi
     line = f"import {file} --account visa --counter-account visa:shops --open-accounts"
     command(f"{line} --currency 3")  # the column that 0.12.0 chose
     assert "0 recorded, 1 known" in command(f"{line} --currency =EUR --rest").stdout
+
+
+@pytest.mark.parametrize(
+    ("asset", "options", "code"),
+    [("BTC", "", ExitCode.INPUT), ("USDC", "", 0), ("DAI", "--currency =DAI", 0)],
+)
+def test_dollars_are_not_booked_as_another_asset(asset, options, code, served, command, file):
+    with served.ledger() as ledger:
+        for name in (f"held:{asset}", f"spent:{asset}"):
+            ledger.open_account(name, currency=asset, decimals=8, floor=None)
+    file.write_text("Date,Text,Amount\n2026-03-02,Fee,-$100.50\n")
+    line = f"import {file} --account held:{asset} --counter-account spent:{asset} {options}"
+    assert bool(code) == ("gives the currency $" in command(line, code).stderr)
