@@ -139,6 +139,10 @@ def file_options(flags: dict[str, object], mapping: Path | None, shape: type[_Op
         for name, value in flags.items()
         if value is not None and (value != "" or mapping is None)
     }
+    if saved.ignore_columns and (more := given.get("ignore_columns")):
+        given["ignore_columns"] = (
+            f"{saved.ignore_columns},{more}"  # A private column stays private.
+        )
     return _convert(msgspec.to_builtins(saved) | given, mapping, shape)
 
 

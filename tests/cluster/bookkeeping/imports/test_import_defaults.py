@@ -135,3 +135,12 @@ def test_dollars_are_not_booked_as_another_asset(asset, options, code, served, c
     file.write_text("Date,Text,Amount\n2026-03-02,Fee,-$100.50\n")
     line = f"import {file} --account held:{asset} --counter-account spent:{asset} {options}"
     assert bool(code) == ("gives the currency $" in command(line, code).stderr)
+
+
+def test_ignoring_the_ids_keeps_the_private_columns_of_a_mapping(served, command, file):
+    bank, ada, _ = served.open()
+    file.write_text(f"id,from,to,amount,currency,IBAN\n1,{bank},{ada},1.50,EUR,DE02\n")
+    mapping = file.with_suffix(".toml")
+    mapping.write_text('ignore_columns = "IBAN"\n')
+    result = command(f"import {file} --mapping {mapping} --ignore-columns id --json")
+    assert {"bitnexus_import"} == result.document["transfer"]["metadata"].keys()
