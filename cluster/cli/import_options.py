@@ -110,9 +110,11 @@ class ReadRequest:
     ] = None
     keep_rows: Annotated[
         list[str] | None,
-        _of_table(
-            metavar="ROWS", help="Read these rows even if they look like totals or duplicates."
-        ),
+        _of_table(metavar="ROWS", help="Read these rows even if they look like totals."),
+    ] = None
+    new_rows: Annotated[
+        list[str] | None,
+        _of_table(metavar="ROWS", help="Confirm that these possible duplicates are new payments."),
     ] = None
 
 

@@ -68,6 +68,7 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     header_row: Annotated[int, msgspec.Meta(ge=0, le=1000)] | None = None
     skip_rows: str | None = None
     keep_rows: str | None = None
+    new_rows: str | None = None
     where: tuple[str, ...] | None = None
 
     @property

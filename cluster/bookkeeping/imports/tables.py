@@ -151,9 +151,9 @@ class Table:
         self.totals = Totals()
         """Set by `read`."""
         self._rows = rows
-        self._skip = row_ranges("--skip-rows", options.skip_rows)
-        self._keep = row_ranges("--keep-rows", options.keep_rows)
-        self._declared = self._keep
+        self._skip = _row_ranges("--skip-rows", options.skip_rows)
+        self._keep = _row_ranges("--keep-rows", options.keep_rows)
+        self._new = _row_ranges("--new-rows", options.new_rows)
         head = [row for row in _sample(rows()) if not _contains(self._skip, row[0])]
         self.header = find_header(head, options)
         self._width = used_width(self.header.cells) or len(self.header.cells)
@@ -184,8 +184,8 @@ class Table:
         return self._money.mark
 
     def is_declared(self, row: int) -> bool:
-        """Return whether the user's `--keep-rows` declares a row a new transaction."""
-        return _contains(self._declared, row)
+        """Return whether `--new-rows` declares a row a new transaction."""
+        return _contains(self._new, row)
 
     def body(self) -> Iterator[Row]:
         """Yield the rows below the header that are not blank."""
@@ -737,8 +737,8 @@ def _sample(rows: Iterator[Row]) -> Iterator[Row]:
             return
 
 
-def row_ranges(flag: str, text: str | None) -> list[range]:
-    """Parse the value of `--skip-rows` or `--keep-rows`. Raises TableError."""
+def _row_ranges(flag: str, text: str | None) -> list[range]:
+    """Parse the value of an option such as `--skip-rows`. Raises TableError."""
     ranges = []
     for part in [] if text is None else text.split(","):
         if part.strip() == HIDDEN:

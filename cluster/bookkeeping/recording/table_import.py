@@ -270,7 +270,7 @@ class TableImport:
         skipped = shlex.quote(",".join(filter(None, [self._table.options.skip_rows, listed])))
         if self._table.periods:  # The file's balances include the omitted rows.
             skipped += " --balance none"
-        return f"`--keep-rows {listed}` records these rows, and `--skip-rows {skipped}` omits them."
+        return f"`--new-rows {listed}` records these rows, and `--skip-rows {skipped}` omits them."
 
     def _report_omitted(self, rows: Container[int]) -> None:
         """Print the number and the sum of the rows that `--similar skip` omits."""

@@ -93,9 +93,9 @@ def load_numbered(books, entries, options="", code=0):
 def test_skipping_similar_rows_asks_about_a_new_entry_with_a_reused_id(books, new):
     load_numbered(books, [(1, -2, "Tram"), (2, -9, "Lunch"), (2, -30, "Fuel")])
     second = [(2, -30, "Fuel"), new]
-    assert "`--keep-rows 2`" in load_numbered(books, second, "--similar skip", code=21).stderr
+    assert "`--new-rows 2`" in load_numbered(books, second, "--similar skip", code=21).stderr
     assert "0 recorded" in load_numbered(books, second, "--similar skip --skip-rows 2").stdout
-    assert "" == load_numbered(books, second, "--similar skip --keep-rows 2").stderr
+    assert "" == load_numbered(books, second, "--similar skip --new-rows 2").stderr
     assert -41 + new[1] == books.balances()["bank"]
 
 

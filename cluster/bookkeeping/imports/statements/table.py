@@ -18,7 +18,7 @@ from bitnexus.cluster.bookkeeping.imports.rows import NumberCell
 from bitnexus.cluster.bookkeeping.imports.statements.camt import read_camt
 from bitnexus.cluster.bookkeeping.imports.statements.model import usable_id
 from bitnexus.cluster.bookkeeping.imports.statements.ofx import read_ofx
-from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table, row_ranges
+from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
 from bitnexus.cluster.bookkeeping.imports.totals import BALANCES_MATCH, ONE_BALANCE
 from bitnexus.consensus.accounts.operations import MAX_MEMO_BYTES, MAX_REFERENCE_BYTES
 from bitnexus.node.protocol.amounts import EXACT
@@ -42,7 +42,7 @@ _DETAILS: Final = ("reference", "memo", "payer_reference", "counterparty", "coun
 _HEADER: Final = ["date", "amount", "balance", *_DETAILS]
 _ACCEPTED_OPTIONS: Final = frozenset(
     {"user", "kind", "account", "counter_account", "bank_account", "source", "encoding"}
-    | {"currency", "balance", "unsettled", "skip_rows", "keep_rows", "id_from"}
+    | {"currency", "balance", "unsettled", "skip_rows", "new_rows", "id_from"}
 )
 
 
@@ -101,7 +101,6 @@ class StatementTable(Table):
             keep_rows=f"1-{len(entries) + 1}",  # a payee can be named like a total
         )
         super().__init__(self._entry_rows, fixed)
-        self._declared = row_ranges("--keep-rows", options.keep_rows)
         self.ignored_keys = set()  # The details are exempt from the review, but are recorded.
         self.has_unique_references = name != "MT940"
         stated = (balance for one in statements for balance in (one.opening, one.closing))
@@ -186,7 +185,7 @@ class StatementTable(Table):
                 yield RowFinding(
                     row,
                     f"row {first} has the same id, date and amount. Pass `--skip-rows {row} "
-                    f"--balance none` for a duplicate, or `--keep-rows {row}` for another payment",
+                    f"--balance none` for a duplicate, or `--new-rows {row}` for another payment",
                 )
 
     def _entry_rows(self) -> Iterator[Row]:

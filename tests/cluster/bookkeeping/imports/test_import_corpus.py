@@ -50,7 +50,9 @@ def answer_for_an_ordinary_file(output):
     """Return the options with which an error lets the user declare that the file is as it seems."""
     if rows := re.search(r"`--skip-rows ([\d,]+)`, or list the transactions", output):
         return ["--keep-rows", rows[1]]
-    offers = re.findall(r"`(--keep-rows [\d,]+|--sign-column none|--ignore-columns [^`]+)`", output)
+    offers = re.findall(
+        r"`(--(?:keep|new)-rows [\d,]+|--sign-column none|--ignore-columns [^`]+)`", output
+    )
     return shlex.split(offers[-1]) if offers else ["--currency", "=EUR"]
 
 

@@ -69,7 +69,7 @@ def test_spaced_dates_that_were_imported_as_text_stay_known(command, file):
 
 
 @pytest.mark.parametrize(
-    ("answer", "count"), [("--keep-rows 2", 2), ("--skip-rows 2 --balance none", 1)]
+    ("answer", "count"), [("--new-rows 2", 2), ("--skip-rows 2 --balance none", 1)]
 )
 def test_repeated_ofx_entry_is_a_question(answer, count, command, file):
     file.write_text(ofx(ENTRIES[:1] * 2))

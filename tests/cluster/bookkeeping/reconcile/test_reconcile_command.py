@@ -123,8 +123,9 @@ def test_a_single_match_stops_an_import_but_earlier_imports_do_not(served, comma
     record(served, bank, [(2, 80, None)])
     rows = [(3, -4, "Coffee"), (3, -9, "Lunch"), (4, 31, "Sale")]
     save([*rows, (4, 80, "Sale")])
-    assert "`--keep-rows 5`" in command(importing(bank), ExitCode.ALREADY_THERE).stderr
-    assert "4 recorded" in command(f"{importing(bank)} --keep-rows 5").stdout
+    assert "`--new-rows 5`" in command(importing(bank), ExitCode.ALREADY_THERE).stderr
+    command(f"{importing(bank)} --keep-rows 2-9", ExitCode.ALREADY_THERE)  # only denies totals
+    assert "4 recorded" in command(f"{importing(bank)} --new-rows 5").stdout
     save(rows, delay=3)
     assert "3 recorded" in command(importing(bank)).stdout
 
