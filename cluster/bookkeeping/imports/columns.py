@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.bookkeeping.imports import arithmetic
 from bitnexus.cluster.bookkeeping.imports.amounts import currency_code, split_amount
-from bitnexus.cluster.bookkeeping.imports.currencies import CurrencyColumns
+from bitnexus.cluster.bookkeeping.imports.currencies import FOREIGN_AMOUNT, CurrencyColumns
 from bitnexus.cluster.bookkeeping.imports.dates import SPACED_DATE, split_date
 from bitnexus.cluster.bookkeeping.imports.errors import QuestionError, TableError
 from bitnexus.cluster.bookkeeping.imports.header import (
@@ -47,7 +47,6 @@ _SHOWN_COLUMNS: Final = 20
 _WEAK_DATE_NAMES: Final = frozenset({"data", "day", "created", "timestamp", "buchung"})
 """Date column names that are also used for columns without dates."""
 _MINOR_UNITS: Final = re.compile(r"(?<![a-z])(cents|pence|minor)(?![a-z])", re.IGNORECASE)
-_FOREIGN_AMOUNT: Final = re.compile(r"(foreign|original|local|fremd|ursprung).*(amount|betrag)")
 _STATUS_NAME: Final = re.compile(r"status|статус|状态|狀態")
 _MAX_STATUSES: Final = 8
 _COMPARED_ROWS: Final = 200
@@ -276,9 +275,7 @@ class Columns:
         # A column named like `Currency` describes the standard amount, not a foreign amount.
         is_usual = "amount" not in self.roles or self.usual[self.roles["amount"]] == "amount"
         rivals = named if named and is_usual else [*named, *coded]
-        foreign = {
-            at + 1 for at in self.unassigned() if _FOREIGN_AMOUNT.match(fold(self.names[at]))
-        }
+        foreign = {at + 1 for at in self.unassigned() if FOREIGN_AMOUNT.match(fold(self.names[at]))}
         if (
             named
             and named[0] not in foreign

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
     from decimal import Decimal
 
+FOREIGN_AMOUNT: Final = re.compile(r"(foreign|original|local|fremd|ursprung).*(amount|betrag)")
 _CURRENCY_WORD: Final = re.compile(
     r"currency(code)?|ccy|curr?$|wa?e?hrung|whg|devise(d[eu]|d(?=o))?|monnaie|moneda|moeda|divisa"
     r"|valuta|waluta|munt(soort)?|валюта|币种|货币|通貨"
@@ -273,12 +274,13 @@ class CurrencyColumns:
         return not words.isdisjoint({stem, stem.removesuffix("s")})  # as in `Belastungswährung`
 
     def _is_original(self, at: int, other: int) -> bool:
-        """Return whether a column is named after another amount, which differs in some row."""
+        """Return whether a column belongs to another amount, which differs in some row."""
         prefix = re.split("debit|credit", fold(self._names[other]))[0]  # as in `Gross Debit`
         is_named = _stem(self._names[at]) in {prefix, *self._name_stems(other)} - {""} or all(
             _ORIGINAL.search(fold(self._names[column])) for column in (at, other)
         )
-        return is_named and any(self._differs(other, cells) for cells in self._sample)
+        follows = at == other + 1 and FOREIGN_AMOUNT.match(fold(self._names[other])) is not None
+        return (is_named or follows) and any(self._differs(other, cells) for cells in self._sample)
 
     def _differs(self, other: int, cells: list[str]) -> bool:
         """Return whether a row has an amount in a column, and books another amount."""

@@ -476,6 +476,9 @@ class Review:
             return []
         if any(self._numbers.get(at, ())) and arithmetic.repeats(self._numbers[at], self._values):
             return marks
+        is_foreign = any(at in others for others in self._columns.currencies.originals.values())
+        if is_foreign or (at in self._numbers and any(map(is_money, marks))):
+            return []
         is_only_text = at not in self._columns.unassigned() and not self._columns.fallback_memos
         if len(marks) > (_MAX_MEMO_MARKS if is_only_text else _SHOWN):
             return []

@@ -632,3 +632,17 @@ def test_number_format_of_a_foreign_fee_is_a_question(code, preview_sheet):
     result = preview_sheet(rows, "--fee Fee")
     assert (ExitCode.INPUT if code == "USD" else 0) == result.code
     assert (code == "USD") == ("column 'Fee' gives the currency" in result.stderr)
+
+
+def test_currency_after_a_foreign_amount_is_not_offered(preview):
+    text = table("Foreign amount,Currency,Amount", "-220.00,USD,-202.40")
+    error = preview(text).stderr
+    assert "`--currency =CODE`" in error
+    assert "--currency Currency" not in error
+    assert [Decimal("-202.40")] == amounts(preview(text, "--currency =EUR"))
+
+
+@pytest.mark.parametrize("first", ["220.00,USD,202.40", "900,JPY,5.58"])
+def test_whole_foreign_amount_does_not_mark_a_direction(first, preview):
+    text = table("Foreign amount,Foreign currency,Amount", first, "1500,JPY,9.30", ",,0.28")
+    assert 3 == len(amounts(preview(text, "--unsigned debit --currency =EUR")))

@@ -179,11 +179,6 @@ QUESTIONS = {
     "unlabelled sum": ("Text,Amount\na,1.00\nb,2.00\n,3.00\n", ["--skip-rows 4"], "1.00, 2.00"),
     "payee Total": ("Date,Text,Amount\n2026-03-01,TOTAL,-60.00\n", ["--keep-rows 2"], "-60.00"),
     "negative credits": ("Debit,Credit\n9.00,\n,-2.00\n", ["--unsigned debit"], "-9.00, 2.00"),
-    "foreign currency": (
-        "Amount,Foreign amount,Currency\n-9.20,-10.00,USD\n",
-        ["--currency none"],
-        "-9.20",
-    ),
     "unsuccessful": ("Amount,Status\n1,Done\n2,Unsuccessful\n", ["--unsettled skip"], "1"),
     "reserved": ("Betrag;Info\n1;Umsatz gebucht\n2;Umsatz vorgemerkt\n", ["--unsettled skip"], "1"),
     "dated balance": (
