@@ -320,12 +320,23 @@ class TransferImport(TableImport):
         return self._recorder.request(entry)
 
     def _check_ids_are_kept(self) -> None:
-        """Raise CommandError if the new rows of a list would lose their ids without a decision."""
+        """Raise CommandError if new rows would lose their ids without a decision."""
         columns, name = self._table.columns, self._ids.name
-        if name is None or self._statement_of is not None or self._wanted.keep_ids:
+        if name is None or columns.names.index(name) in columns.ignored:
             return
         new_rows = (row for row in self._rows() if row.line not in self.matches.known)
-        if columns.names.index(name) not in columns.ignored and any(row.id for row in new_rows):
+        if self._wanted.keep_ids:
+            if faults := [
+                Fault(row.line, f"a declined transfer has spent the id {row.id!r}")
+                for row in new_rows
+                if row.line in self.declined and row.line in self._matcher.spent_ids
+            ]:
+                advice = (
+                    ". A retry needs another id, so your application could pay again. Write new "
+                    f"ids into these rows, or add `--ignore-columns {name}` to derive their ids."
+                )
+                self._report.refuse(faults, ExitCode.INPUT, advice)
+        elif self._statement_of is None and any(row.id for row in new_rows):
             raise CommandError(
                 f"{self._report.file}: the list has a column {name!r}; nothing was recorded. Pass "
                 "`--keep-ids` if it has your application's ids, so that a request with such an id "

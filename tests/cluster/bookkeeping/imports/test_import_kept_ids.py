@@ -82,11 +82,13 @@ def test_adding_or_omitting_the_option_records_nothing_twice(sales, spell, is_da
 
 def test_a_declined_row_is_retried_under_a_derived_id(sales):
     sales.write(sales.id, amount="150.00")
-    for options in ("--keep-ids", "--keep-ids", "--keep-ids --retry-declined"):
+    retry = "--keep-ids --retry-declined --ignore-columns id"
+    for options in ("--keep-ids", "--keep-ids", retry):
         sales.run(options, ExitCode.DECLINED)
     sales.ledger.transfer(sales.bank, sales.ada, "500", "EUR")
+    assert "`--ignore-columns id`" in sales.run("--keep-ids --retry-declined", ExitCode.INPUT)
     for _ in range(2):
-        sales.run("--keep-ids --retry-declined")
+        sales.run(retry)
         assert 150 == sales.balance
 
 
