@@ -17,15 +17,15 @@ const EMPTY = { user: "", kind: "", amount: "", currency: "", memo: "", referenc
 export function RecordView({ access }) {
   const { draft, change, discard, field } = useDraft("record", access, EMPTY);
   const [receipt, setReceipt] = useState(null);
-  const [send, isBusy, problem] = useAction(async () => {
+  const [send, isBusy, failure] = useAction(async () => {
     const transaction = { id: draft.id, user_id: draft.user.trim(), kind: draft.kind.trim(), payload: payloadOf(draft) };
     const body = writeJson(transaction, 0);
     change({ sent: true });
     try {
       setReceipt(await fetchJson("api/v1/ledger/transactions", { body, timeoutMs: TIMEOUT_MS }));
-    } catch (failure) {
-      if (!isTransient(failure)) change({ sent: draft.sent });
-      throw failure;
+    } catch (problem) {
+      if (!isTransient(problem)) change({ sent: draft.sent });
+      throw Object.assign(problem, { draftId: draft.id });
     }
     discard();
   });
@@ -38,6 +38,8 @@ export function RecordView({ access }) {
     send();
   };
   if (receipt) return html`<${Receipt} receipt=${receipt} user=${draft.user.trim()} access=${access} onNext=${begin} />`;
+  const problem = failure && (failure.draftId ?? draft.id) === draft.id ? failure : null;
+  const isIdTaken = problem?.status === 409 && /:conflict$/.test(problem.body.type);
 
   return html`
     <${Title}>Record a transaction<//>
@@ -56,8 +58,10 @@ export function RecordView({ access }) {
         ${field("reference", "Reference", { class: "wide" })}`}
       <label class="tick wide"><input type="checkbox" checked=${draft.isJson} onChange=${(event) => change({ isJson: event.target.checked })} /> Enter the payload as JSON</label>
       ${problem && html`<div class="wide"><${ErrorNote} problem=${problem} /></div>`}
-      ${draft.sent && !isBusy && html`<p class="wide">The transaction may have been recorded. It is safe to send it again unchanged.</p>`}
-      <button class="main" disabled=${isBusy}>${isBusy ? "Recording…" : problem || draft.sent ? "Send again" : "Record"}</button>
+      ${draft.sent && !isBusy && !isIdTaken && html`<p class="wide">The transaction may have been recorded. It is safe to send it again unchanged.</p>`}
+      ${isIdTaken ? html`<p class="wide take-away">This form was already recorded with other values. <${TransactionLink} id=${draft.id}>View what was recorded<//>
+        <button type="button" onClick=${() => change({ id: newId(), sent: false })}>Start a new attempt</button></p>`
+      : html`<button class="main" disabled=${isBusy}>${isBusy ? "Recording…" : problem || draft.sent ? "Send again" : "Record"}</button>`}
     </form>
     <section class="card" aria-labelledby="id-title"><h2 id="id-title">Transaction id</h2>
       <p><${Code} text=${draft.id} what="the id" isWhole /></p>

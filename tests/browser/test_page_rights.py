@@ -12,6 +12,16 @@ from tests.support.loop_thread import LoopThread
 
 LINKS = "[...document.querySelectorAll('a[href^=\"#\"]:not(.skip)')].map((link) => link.hash)"
 NAMED_VIEWS = ("#account", "#account-statement", "#user", "#statement")
+HOLD_TRANSFER_RESPONSE = """() => {
+  const send = fetch;
+  window.fetch = async (url, options) => {
+    if (!url.pathname.endsWith("/transfers")) return send(url, options);
+    window.fetch = send;
+    const text = await (await send(url, options)).text();
+    await new Promise((resolve) => { window.deliver = resolve; });
+    return { ok: true, text: () => text };
+  };
+}"""
 
 
 @pytest.fixture(scope="module")
@@ -43,6 +53,11 @@ def sign_in(page, books, token, address):
 def sign_out(page):
     page.get_by_role("button", name="Sign out").click()
     expect(page).to_have_url(re.compile("#overview$"))
+
+
+def lose(route):
+    route.fetch()
+    route.abort()
 
 
 def crawl(page, addresses):
@@ -129,10 +144,6 @@ def test_a_draft_ends_with_the_sign_out_and_yields_to_the_payer_in_the_url(page,
 
 
 def test_only_the_sending_token_recovers_an_unknown_outcome(page, books):
-    def lose(route):
-        route.fetch()
-        route.abort()
-
     page.goto(url_of(books))
     page.route(re.compile("/ledger/(transfers|transactions)$"), lose)
     sign_in(page, books, "teller", "record")
@@ -160,3 +171,39 @@ def test_only_the_sending_token_recovers_an_unknown_outcome(page, books):
     page.get_by_role("button", name="Send again").click()
     page.get_by_role("link", name="lost").click()
     expect(page.locator(".statement .kind")).to_have_text(["lost"])
+
+
+def test_a_response_after_the_sign_out_leaves_the_outcome_to_its_token(page, books):
+    before = books.run(books.node.account("ada-1")).balance
+    page.goto(url_of(books))
+    sign_in(page, books, "teller", "new-transfer?from=shop-1&currency=EUR")
+    page.get_by_label("To", exact=True).fill("ada-1")
+    page.get_by_label("Amount").fill("2")
+    page.get_by_role("button", name="Review").click()
+    page.evaluate(HOLD_TRANSFER_RESPONSE)
+    page.get_by_role("button", name="Transfer 2.00 EUR").click()
+    page.wait_for_function("() => window.deliver")
+    sign_out(page)
+    page.evaluate("deliver()")
+    sign_in(page, books, "teller", "new-transfer")
+    assert "ada-1" == page.get_by_label("To", exact=True).input_value()
+    page.get_by_role("button", name="Send again").click()
+    expect(page).to_have_url(re.compile("#transfer/"))
+    assert before + 2 == books.run(books.node.account("ada-1")).balance
+
+
+def test_a_record_that_was_edited_after_a_lost_receipt_can_get_a_new_id(page, books):
+    page.route("**/ledger/transactions", lose, times=1)
+    visit(page, books, "record", "teller")
+    for label in ("User", "Kind"):
+        page.get_by_label(label).fill("edited")
+    page.keyboard.press("Enter")
+    expect(page.get_by_text("may have been recorded")).to_be_visible()
+    page.get_by_label("Kind").fill("second")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("button", name="Start a new attempt")).to_be_visible()
+    expect(page.get_by_text("may have been recorded")).to_have_count(0)
+    page.get_by_role("button", name="Start a new attempt").click()
+    page.get_by_role("button", name="Record", exact=True).click()
+    page.get_by_role("link", name="edited").click()
+    expect(page.locator(".statement .kind")).to_have_text(["second", "edited"])
