@@ -7,7 +7,7 @@ import { AccountTags, FREEZES, Limit, accountActions } from "./account_actions.j
 import { Entries, hasFilter } from "./account_entries.js";
 import { Actions } from "./actions.js";
 import { BalanceChart } from "./balance_chart.js";
-import { Day, ErrorNote, Freshness, Keys, LoadedAt, Note, QueryResult, Timestamp, Title, useAction } from "./components.js";
+import { Day, ErrorNote, Freshness, Keys, LoadedAt, Note, QueryResult, Timestamp, Title } from "./components.js";
 import { useLiveQuery } from "./query.js";
 import { Payload } from "./fields.js";
 import { accountPath, fetchFresh } from "./history.js";
@@ -68,21 +68,27 @@ function AccountName({ name }) {
   return html`<bdi class="path">${groups}${parts.at(-1)}</bdi>`;
 }
 
-function Holds({ account: { account: name, held, currency, read_index: index } }) {
+/** Read the first page of an account's open holds, and `extraPages` further pages that are not empty. */
+async function readHolds(name, extraPages) {
   const read = (after) => fetchFresh(`${accountPath(name)}/holds`, { after, limit: SHOWN_HOLDS });
-  const first = useLiveQuery(`holds ${name} ${held}`, index, read);
-  const [more, setMore] = useState(null);
-  const page = more?.held === held ? more : first.data;
-  const [readMore, isBusy, problem] = useAction(async () => {
-    let next = await read(page.next);
-    while (next.transfers.length === 0 && next.next) next = await read(next.next);
-    setMore({ held, transfers: [...page.transfers, ...next.transfers], next: next.next });
-  });
+  let page = await read(null);
+  for (let left = extraPages; left > 0 && page.next;) {
+    const older = await read(page.next);
+    page = { ...page, transfers: [...page.transfers, ...older.transfers], next: older.next };
+    if (older.transfers.length > 0) left -= 1;
+  }
+  return page;
+}
+
+function Holds({ account: { account: name, held, currency, read_index: index } }) {
+  const [extraPages, setExtraPages] = useState(0);
+  const found = useLiveQuery(`holds ${name} ${held} ${extraPages}`, index, () => readHolds(name, extraPages));
+  const { data: page, isLoading } = found;
   const reserved = (hold) => negate(sumOf((hold.remaining ?? hold.postings).filter(({ account }) => account === name).map(({ amount }) => amount)));
   const isComplete = () => isEqual(held, sumOf(page.transfers.map(reserved)));
   return html`
     <section aria-label="Open holds"><div class="heading"><h2>Open holds</h2></div>
-      <${QueryResult} of=${first}>${() => html`<div class="panel"><table class="entries">
+      <${QueryResult} of=${found}>${() => html`<div class="panel"><table class="entries">
         <thead><tr><th scope="col">Date</th><th scope="col">Description</th><th scope="col">For</th><th scope="col">Expires</th><th scope="col" class="n">Reserved</th></tr></thead>
         <tbody>${page.transfers.map((hold) => html`<tr key=${hold.id}>
           <td class="date"><${Day} date=${hold.date} /></td>
@@ -90,9 +96,8 @@ function Holds({ account: { account: name, held, currency, read_index: index } }
           <td class="party"><${Names} names=${partiesOf(hold, 1)} /></td>
           <td class="party" data-label="Expires"><${Timestamp} at=${hold.expires_at} show=${zonedMoment} /></td>
           <td class="n amount"><${Money} amount=${reserved(hold)} currency=${currency} /></td></tr>`)}</tbody></table>
-        ${page.next && !isComplete() && html`<p class="rest"><button type="button" class="link" disabled=${isBusy} onClick=${readMore}>${isBusy ? "Searching…" : "Show older holds"}</button></p>`}
+        ${page.next && !isComplete() && html`<p class="rest"><button type="button" class="link" disabled=${isLoading} onClick=${() => setExtraPages(extraPages + 1)}>${isLoading ? "Searching…" : "Show older holds"}</button></p>`}
       </div>`}<//>
-      ${problem && html`<${ErrorNote} problem=${problem} />`}
     </section>`;
 }
 

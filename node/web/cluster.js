@@ -12,6 +12,7 @@ const listeners = new Set();
 const NO_STATUS = { cluster: null, updatedAt: null, isUnreachable: false, isLate: false };
 let state = NO_STATUS;
 let downAt = -Infinity;
+let lateAt = -Infinity;
 let activePoll = null;
 
 /** Return the latest `{cluster, updatedAt, isUnreachable, isLate}` and re-render when it changes. */
@@ -69,8 +70,11 @@ export function recordingOf({ cluster, isUnreachable, isLate }) {
 export const mayBeStale = (clusterState = state) =>
   clusterState.isUnreachable || (clusterState.cluster !== null && (clusterState.cluster.leader === null || clusterState.cluster.verdict.state === "down"));
 
-/** True if this node was late, unreachable or without a leader at any time since `time`, a value of `performance.now()`. */
+/** True if this node was unreachable or without a leader at any time since `time`, a value of `performance.now()`. */
 export const wasDownSince = (time) => downAt >= time;
+
+/** True if this node's status was late at any time since `time`. */
+export const wasLateSince = (time) => lateAt >= time;
 
 /** Return the name of the current member with this public key, or null. */
 export const nameOf = (cluster, key) => cluster?.members.find((member) => member.public_key === key)?.name ?? null;
@@ -94,7 +98,8 @@ async function refresh(own) {
 }
 
 function publish(next) {
-  if (state.isLate || mayBeStale(state) || mayBeStale(next)) downAt = performance.now();
+  if (state.isLate) lateAt = performance.now();
+  if (mayBeStale(state) || mayBeStale(next)) downAt = performance.now();
   state = next;
   for (const listener of listeners) listener(state);
 }

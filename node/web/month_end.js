@@ -1,6 +1,6 @@
 // The month-end view: the period lock, and the trial balance of a period of booking dates as of one block.
 
-import { useState } from "./vendor/preact.js";
+import { useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
 import { ErrorNote, Freshness, Title, saveFile, useAction } from "./components.js";
@@ -20,6 +20,8 @@ export function MonthEndView({ filters, clusterState: { cluster }, access }) {
   const { from, to } = filters.from || filters.to ? filters : new Map(recent).get("Last month");
   const { block } = filters;
   const locks = useLocks(cluster);
+  const lockId = useRef(undefined);
+  if (locks.data) lockId.current = locks.data.locks[0]?.id; // a failed poll must not discard the report
   const problem = periodProblem({ from, to, by: "date", tz: "UTC" }) ?? blockProblem(block, cluster);
   const address = (chosen) => addressOf("month-end", null, chosen);
   const submit = (event) => {
@@ -36,7 +38,7 @@ export function MonthEndView({ filters, clusterState: { cluster }, access }) {
       <${BlockField} block=${block} /><button>Apply</button></form>
     <${PeriodLock} suggested=${problem ? "" : to} locks=${locks} access=${access} />
     ${problem ? html`<${ErrorNote} problem=${problem} />` : !locks.isLoading && html`
-      <${TrialBalance} key="lock ${locks.data?.locks[0]?.id}" from=${from} to=${to} block=${block} address=${address} />`}`;
+      <${TrialBalance} key="lock ${lockId.current}" from=${from} to=${to} block=${block} address=${address} />`}`;
 }
 
 function TrialBalance({ from, to, block, address }) {

@@ -2,7 +2,7 @@
 
 import { useEffect, useRef, useState } from "./vendor/preact.js";
 import { isTransient } from "./api.js";
-import { mayBeStale, wasDownSince } from "./cluster.js";
+import { mayBeStale, wasDownSince, wasLateSince } from "./cluster.js";
 
 const PAUSE_MS = 2000;
 const IDLE_FACTOR = 10;
@@ -37,15 +37,18 @@ export const useQuery = (name, load) => useLiveQuery(name, null, load);
  * Call `repeat` after a pause while `isOutdated` is true. Returns a function that runs a load and measures it.
  *
  * A slow load gets a longer pause, so an open page keeps the node busy for at most a tenth of the time. A load that waited for an
- * outage was no work for the node, and gets the shortest pause.
+ * outage or a single stall was no work for the node, and gets the shortest pause. A node that is late again is overloaded.
  */
 export function useRepeat(isOutdated, repeat) {
   const last = useRef({ start: 0, end: Infinity });
+  const wasLateBefore = useRef(false);
   // This effect runs after each poll of the cluster status.
   useEffect(() => {
     const { start, end } = last.current;
-    const pause = wasDownSince(start) ? PAUSE_MS : Math.max(PAUSE_MS, IDLE_FACTOR * (end - start));
+    const hasWaited = wasDownSince(start) || (wasLateSince(start) && !wasLateBefore.current);
+    const pause = hasWaited ? PAUSE_MS : Math.max(PAUSE_MS, IDLE_FACTOR * (end - start));
     if (!isOutdated || performance.now() < end + pause) return;
+    wasLateBefore.current = wasLateSince(start);
     last.current = { start, end: Infinity };
     repeat();
   });

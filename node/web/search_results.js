@@ -49,7 +49,7 @@ export function MatchingAccounts({ text, linkTo, filters }) {
         <tbody>${scan.rows.map((row) => html`<tr key=${row.account}><td class="what">
           ${linkTo ? html`<a href=${linkTo(row.account)}><bdi>${row.account}</bdi></a>` : html`<${AccountLink} account=${row.account} />`} <${AccountTags} account=${row} /></td>
           <td class="n amount"><${Money} amount=${row.balance} currency=${row.currency} /></td></tr>`)}</tbody></table>`}
-        ${scan.isBusy && html`<p class="loading" role="status">Searching${scan.next && html` the names after <bdi>${scan.next}</bdi>`}…</p>`}
+        ${scan.isBusy && html`<p class="loading" role="status">Searching…</p>`}
         ${scan.isDone && scan.rows.length === 0 && html`<p class="rest soft no-match">${filters ? "No account matches these filters." : "No account's name contains this text."}</p>`}
         ${scan.resume && !(scan.problem instanceof InputError) && scan.problem?.status !== 400 && html`
           <p class="rest"><button type="button" class="link" onClick=${scan.resume}>Show more accounts</button></p>`}</div>

@@ -5,7 +5,7 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.books_page import PHONE, books, download, verify, visit
+from tests.browser.books_page import PHONE, books, download, url_of, verify, visit
 
 __all__ = ["books"]
 
@@ -13,6 +13,21 @@ JANUARY = "from=2020-01-01&to=2020-01-31"
 SCROLLING = """[...document.querySelectorAll("html, .panel")]
   .filter((box) => box.scrollWidth > box.clientWidth).map((box) => box.tagName)"""
 UNAVAILABLE = {"status": 503, "json": {"detail": "no leader is known"}}
+OVERLOADED_NODE = """async () => {
+  const entry = document.querySelector("script[type=module]").src;
+  const load = (name) => import(entry.replace("/page.", `/${name}.`));
+  const [{ render }, { html }, { startPolling, useCluster }, { useLiveQuery }] = await Promise.all(
+    ["preact", "html", "cluster", "query"].map(load));
+  const wait = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+  const status = JSON.stringify({ leader: "node1", verdict: { state: "healthy" } });
+  window.fetch = () => wait(3000).then(() => ({ ok: true, text: () => status }));
+  window.loads = 0;
+  function View() {
+    useLiveQuery("sums", useCluster().updatedAt, () => wait(5000, window.loads += 1));
+  }
+  render(html`<${View} />`, document.createElement("div"));
+  startPolling();
+}"""
 
 
 def deposit(books, bank, ada):
@@ -90,6 +105,15 @@ def test_the_trial_balance_follows_the_lock_and_fits_a_phone(page, books):
     assert "250000000.00" == row["balance"]
     assert "yes" == row["locked"]
 
+    report = page.get_by_role("region", name="Trial balance")
+    report.evaluate("(section) => section.dataset.kept = 'yes'")
+    page.route("**/period-locks*", lambda route: route.fulfill(**UNAVAILABLE))
+    deposit(books, bank, ada)
+    expect(page.get_by_role("alert")).to_contain_text("no leader is known")
+    page.unroute_all(behavior="wait")
+    expect(page.get_by_role("heading", name="Locked through")).to_be_visible()
+    assert "yes" == report.get_attribute("data-kept"), "a failed poll is no change of the lock"
+
     page.get_by_role("button", name="Lock a period").click()
     page.get_by_label("Last booking date to lock").fill("2019-11-30")
     expect(page.get_by_text("The earlier days are already locked")).to_be_visible()
@@ -122,20 +146,22 @@ def test_a_verdict_holds_only_for_its_cluster_id_and_policy(page, books):
 
 
 def test_a_hanging_node_is_not_called_healthy_and_errors_end_with_the_outage(page, books):
-    """The page's clock is virtual, so the outage takes no time. It ends before any timeout."""
+    """The page's clock is virtual, so the outage takes no time. No request times out."""
     bank, ada, _ = books.run(books.open())
     memo = deposit(books, bank, ada)
     page.clock.install()
     visit(page, books, "health")
     title = page.get_by_role("heading", level=1)
     expect(title).to_have_text("All 3 nodes in sync")
-    held = []
-    with page.expect_request("**/api/v1/cluster"):
-        page.route("**/api/v1/cluster", lambda route: held.append(route))  # noqa: PLW0108 - Playwright refuses builtins
-    page.clock.fast_forward(2000)
+    page.evaluate("""() => {
+      const send = fetch;
+      const recovery = new Promise((resolve) => { window.recover = resolve; });
+      AbortSignal.timeout = () => undefined;
+      window.fetch = (...request) => recovery.then(() => send(...request));
+    }""")
     expect(title).to_contain_text("Waiting for node")
     expect(page.locator(".node.good")).to_have_count(0)
-    page.unroute_all()
+    page.evaluate("recover()")
 
     page.route("**/api/v1/ledger/**", lambda route: route.fulfill(**UNAVAILABLE))
     page.evaluate(f"location.hash = 'search/{ada}'")
@@ -145,6 +171,39 @@ def test_a_hanging_node_is_not_called_healthy_and_errors_end_with_the_outage(pag
     page.clock.fast_forward(60_000)
     expect(page.get_by_role("region", name="Memos")).to_contain_text(memo)
     expect(errors).to_have_count(0)
+
+
+def test_a_page_keeps_its_long_pauses_while_every_status_is_late(page, books):
+    """A load of 5 s runs about once a minute, and once more after the first stall."""
+    page.clock.install(time=0)
+    page.goto(url_of(books))
+    expect(page.get_by_label("API token")).to_be_visible()
+    page.clock.pause_at(86_400)
+    page.evaluate(OVERLOADED_NODE)
+    page.clock.run_for(300_000)
+    assert 7 == page.evaluate("loads")
+
+
+def test_older_holds_follow_the_ledger_although_their_sum_stays(page, books):
+    _, ada, shop = books.run(books.open())
+    holds = [
+        books.run(books.node.transfer(ada, shop, "1", "EUR", hold_s=3600, memo=f"hold {number}."))
+        for number in range(11)
+    ]
+    visit(page, books, f"account/{ada}")
+    shown = page.get_by_role("region", name="Open holds")
+    page.get_by_role("button", name="Show older holds").click()
+    expect(shown).to_contain_text("hold 0.")
+
+    async def replace_oldest():
+        async with books.node.atomic() as group:
+            group.void(holds[0].id)
+            group.transfer(ada, shop, "1", "EUR", hold_s=3600, memo="replacement")
+
+    books.run(replace_oldest())
+    expect(shown).to_contain_text("replacement")
+    expect(shown).to_contain_text("hold 1.")
+    expect(shown).not_to_contain_text("hold 0.")
 
 
 def test_a_local_read_is_replaced_when_the_leader_responds_again(page, books):
