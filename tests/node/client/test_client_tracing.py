@@ -152,7 +152,7 @@ async def test_spans_and_warnings_have_no_amounts_metadata_or_tokens(books, span
     details = {"memo": "secret", "metadata": {"secret": "secret"}}
     async with LedgerClient(books.url, token=books.tokens["ada"]) as client:
         await client.transfer(ada, shop, "61.37", "EUR", id=f"{ada}:secret", **details)
-        with pytest.raises(DeclinedError, match=r"11\.82"):
+        with pytest.raises(DeclinedError, match="insufficient funds"):
             await client.transfer(ada, shop, "61.37", "EUR", id=f"{ada}:secret-2", **details)
         with pytest.raises(AccessError):
             await client.account(shop)
