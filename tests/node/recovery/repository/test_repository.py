@@ -39,7 +39,7 @@ def test_each_run_adds_only_the_new_committed_blocks(location, member_chain, nod
     after = contents(location)
     assert before.items() <= after.items()
     assert second["new_bytes"] == sum(len(after[name]) for name in after.keys() - before.keys())
-    assert "the node is not running" in second["warning"]
+    assert None is second["warning"], "no node has run in this directory"
     assert bytes_of(member_chain.blocks[:29]) == restored(location, tmp_path / "new")
 
 
