@@ -99,7 +99,7 @@ test("a balance is selected by a time, a day or a block", async () => {
   const { timestamp, index } = await ledger.getTransfer("sale");
   for (const request of [{ at: timestamp }, { at_index: index }]) assert.equal((await ledger.balanceProof(shop, request)).closing_balance, "5.00");
   for (const at of ["0001-01-01", "2020-03-31", "2020-03-31t10:00:00.1234567+05:30", "2020-03-31T10:00:00.5z", "2999-12-31", "9999-12-31"]) {
-    assert.equal((await ledger.statementProof(shop, { from: at, to: at })).closing_balance, "0.00");
+    assert.equal((await ledger.statementProof(shop, { from: at, to: at, by: "time" })).closing_balance, "0.00");
   }
   const march = await ledger.balanceProof(shop, { at: "2020-03-31", by: "date", short: false });
   assert.deepEqual([march.closing_balance, march.recorded_closing_balance], ["5.00", "0.00"]);
