@@ -179,6 +179,7 @@ async def test_responses_during_a_fault_and_after_it(tmp_path, monkeypatch, stat
         assert {"full": 507, "halted": 503, "damaged": 503}.get(state, 401) == await theft
         if state != "halted":
             await until(lambda: tokens.is_current and not (tokens.is_behind or tokens.damage))
+            await until(lambda: not cluster.nodes[at].no_space_reason)  # at its next disk check
             await check_responses(cluster, at, EXPECTED["healthy"])
 
 
