@@ -13,7 +13,7 @@ from bitnexus import NewTransfer
 from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_HOLD_S
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import transaction_id
-from bitnexus.node.client.transfer_batches import plain_batch
+from bitnexus.node.client.calls.transfer_batches import plain_batch
 from bitnexus.node.protocol.input.account_requests import (
     NewPosting,
     NewTransferBatch,

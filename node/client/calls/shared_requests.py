@@ -13,6 +13,7 @@ import msgspec
 from bitnexus.consensus.accounts.operations import MAX_BATCH_OPERATIONS
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.consensus.transaction import transaction_id
+from bitnexus.node.client.calls.write_requests import member_of, request_of
 from bitnexus.node.client.coalescing import MAX_TOGETHER, MAX_TOGETHER_BYTES
 from bitnexus.node.client.errors import (
     ConflictError,
@@ -25,7 +26,6 @@ from bitnexus.node.client.http import quote
 from bitnexus.node.client.http_calls import LEDGER_PATH, decode_body, is_final_for_one
 from bitnexus.node.client.outcomes import check_id, refusal
 from bitnexus.node.client.retrying import RETRIED, Request, failure_of
-from bitnexus.node.client.write_requests import member_of, request_of
 from bitnexus.node.protocol.account_shapes import FailedTransfer, read_listed
 from bitnexus.node.protocol.account_types import Account, AccountPage, DeclinedError, Transfer
 from bitnexus.node.protocol.input.operation_lists import MAX_GROUPS, first_with_id

@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Any
 
 from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.client.accounts import AccountCalls, BatchOutcomes
+from bitnexus.node.client.calls.shared_requests import GroupWrite, operations_request
+from bitnexus.node.client.calls.write_requests import member_of
 from bitnexus.node.client.errors import BatchError, UnavailableError, UnknownOutcomeError
 from bitnexus.node.client.outcomes import validating
-from bitnexus.node.client.shared_requests import GroupWrite, operations_request
 from bitnexus.node.client.tracing import traced
-from bitnexus.node.client.write_requests import member_of
 from bitnexus.node.protocol.account_shapes import OperationResults, read_listed
 from bitnexus.node.protocol.input.operation_lists import ListMethods, check_size, first_with_id
 from bitnexus.node.protocol.input.uuid7 import uuid_texts

@@ -1,0 +1,1 @@
+"""Builds the requests of the client's methods, and decodes their results."""
