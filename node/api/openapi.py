@@ -34,6 +34,10 @@ if TYPE_CHECKING:
 
 _REF_TEMPLATE: Final = "#/components/schemas/{name}"
 _RETRY_STATUSES: Final = frozenset({429, 503, 507})
+_ROUTING_HEADERS: Final = {
+    "BitNexus-Node": "The name of the member that responds",
+    "BitNexus-Prefer": "The members to which such requests should go, as names separated by commas",
+}
 _DESCRIPTION: Final = """\
 A replicated ledger. Send any request to any node. Followers redirect cluster changes to the leader.
 Hashes, keys and signatures are lower-case hex. Responses have ids as UUID strings. Times are
@@ -116,6 +120,10 @@ def make_document(routes: Sequence[Route], *, version: str) -> bytes:
         "webhooks": {name: _webhook(schemas[shape]) for name, shape in WEBHOOKS.items()},
         "components": {
             "schemas": components,
+            "headers": {
+                name: {"description": description, "schema": {"type": "string"}}
+                for name, description in _ROUTING_HEADERS.items()
+            },
             "securitySchemes": {
                 scheme: {"type": "http", "scheme": scheme} for scheme in ("bearer", "basic")
             },
@@ -199,6 +207,9 @@ def _operation(route: Route, schemas: dict[type, dict[str, Any]]) -> dict[str, A
     if not route.needs:
         operation["security"] = []
     else:
+        for status in operation["responses"].keys() & {"200", "201"}:
+            headers = operation["responses"][status].setdefault("headers", {})
+            headers |= {name: {"$ref": f"#/components/headers/{name}"} for name in _ROUTING_HEADERS}
         rights = " or ".join(f"`{right}`" for right in sorted(route.needs))
         operation["description"] = f"A token needs the right {rights}."
     if note := ROUTE_NOTES.get(route.operation_id):

@@ -23,7 +23,11 @@ INCARNATION_HEADER: Final = "bitnexus-incarnation"
 INCARNATIONS_HEADER: Final = "bitnexus-incarnations"
 """The header of that rejection. It lists the node's incarnations, starting with the cluster id."""
 LEADER_HEADER: Final = "bitnexus-leader"
-"""Marks the response to a POST at a leader that lists no `write_nodes`. It can be a second old."""
+"""Marks the response to a write at a leader that lists no `write_nodes`. It can be a second old."""
+NODE_HEADER: Final = "bitnexus-node"
+"""The response header with the name of the member that responds."""
+PREFER_HEADER: Final = "bitnexus-prefer"
+"""The response header with the names of the members to which such requests should go."""
 
 
 class ProblemKind(StrEnum):

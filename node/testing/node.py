@@ -43,8 +43,6 @@ HOST: Final = "memory.invalid"
 class MemoryNode(Node):
     """A running leader with a new cluster id, whose chain has the newest format."""
 
-    wants_all_writes = True
-
     def __init__(self) -> None:
         super().__init__(NodeConfig(data_dir=Path(), name=NAME, http_port=0))
         key = SigningKey.generate()
@@ -85,6 +83,11 @@ class MemoryNode(Node):
     def status(self) -> ClusterStatus:
         """Return the status of the cluster and its only member."""
         return cluster_status(NAME, NAME, self._services.raft, self._watch)
+
+    @property
+    def monitor(self) -> MemberMonitor:
+        """The monitor of the only member."""
+        return self._watch
 
     @property
     def incarnations(self) -> tuple[bytes, ...]:

@@ -39,6 +39,7 @@ from bitnexus.node.protocol.outcomes import (
     TransactionState,
     Wait,
 )
+from bitnexus.node.runtime.monitors.routing import RoutingView
 from bitnexus.node.runtime.token_registry import TokenState
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 from bitnexus.storage.index.recent import Place
@@ -113,7 +114,9 @@ class FakeNode:
         self.fault = None
         self.gate = None
         self.leader = "node1"
-        self.leader_since_s, self.wants_all_writes = 0.0, False
+        self.leader_since_s = 0.0
+        view = RoutingView("node1", ("node1",))
+        self.monitor = SimpleNamespace(routing=view, count_read=lambda: None)
         self.searched = 100
         self.damaged = set()
         self.alarms = self.active_alarms = ()

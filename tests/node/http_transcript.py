@@ -16,6 +16,7 @@ LATE_S = 31
 PROBE = (b"Connection: close", b"X-Probe: 1")
 ON_EVERY_ANSWER = ("date", "cache-control: no-store", "x-content-type-options", "x-request-id")
 """Headers that are omitted from transcripts because every response has them."""
+ROUTING = ("bitnexus-node", "bitnexus-prefer", "bitnexus-leader")
 
 
 def played_node():
@@ -95,7 +96,8 @@ class Client:
         head = (await self._reader.readuntil(b"\r\n\r\n")).decode("latin-1")
         status, *fields = head.rstrip().split("\r\n")
         status = status[: len("HTTP/1.1 200")]  # reason phrases differ between Python versions
-        kept = sorted(one for one in fields if not one.lower().startswith(ON_EVERY_ANSWER))
+        omitted = ON_EVERY_ANSWER + ROUTING
+        kept = sorted(field for field in fields if not field.lower().startswith(omitted))
         if status.endswith(" 100"):
             return "\n".join([status, await self._answer()])
         body = b"" if is_head else await self._body(head.lower())

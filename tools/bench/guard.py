@@ -22,6 +22,7 @@ from collections import deque
 from functools import partial
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Final, cast
 from urllib.parse import quote, urlsplit
 
@@ -45,6 +46,7 @@ from bitnexus.node.member.driver import Driver
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.replica import Replica
 from bitnexus.node.runtime.calls import SubmissionTracker
+from bitnexus.node.runtime.monitors.routing import RoutingView
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.index.recent import Lookup, RecentIndex
 
@@ -102,6 +104,7 @@ class Front:
         self.applied_blocks = None
         self.cluster_id = self.members.leader.replica.raft.appends.cluster_id
         self.incarnations = (self.cluster_id,)
+        self.monitor = SimpleNamespace(routing=RoutingView("guard", ("guard",)))
 
     def _offer(self, submission: Submission) -> None:
         if not self.members.events:

@@ -6,7 +6,8 @@ from email.utils import formatdate
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.protocol.problem_kinds import LEADER_HEADER
+from bitnexus.node.protocol.problem_kinds import LEADER_HEADER, NODE_HEADER, PREFER_HEADER
+from bitnexus.node.runtime.monitors.routing import RequestKind, RoutingView
 
 if TYPE_CHECKING:
     from bitnexus.node.api.messages.reply import Reply
@@ -14,7 +15,6 @@ if TYPE_CHECKING:
 CLOSE: Final = b"connection: close\r\n"
 KEEP_ALIVE: Final = b"connection: keep-alive\r\n"
 """The header sent to HTTP/1.0 clients, whose connections close by default."""
-LEADER: Final = f"{LEADER_HEADER}: true\r\n".encode("ascii")
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 _CACHE_CONTROL: Final = b"cache-control"
@@ -33,6 +33,8 @@ class ResponseEncoder:
         self._second = 0
         self._common = b""
         self._heads: dict[tuple[int, bytes, bytes], bytes] = {}
+        self._view: RoutingView | None = None
+        self._routing_fields: list[bytes] = []
 
     def set_time(self, now_s: float) -> None:
         """Set the time for the Date header."""
@@ -42,6 +44,13 @@ class ResponseEncoder:
         date = formatdate(now_s, usegmt=True).encode("ascii")
         self._common = b"date: %b\r\nx-content-type-options: nosniff\r\n" % date
         self._heads.clear()
+
+    def routing_fields(self, view: RoutingView, kind: RequestKind) -> bytes:
+        """Return the encoded header fields that name this node and the preferred nodes."""
+        if view is not self._view:
+            self._view = view
+            self._routing_fields = [_encode_routing(view, each) for each in RequestKind]
+        return self._routing_fields[kind]
 
     def encode(self, reply: Reply, fields: bytes, request_id: bytes) -> bytes:
         """Encode a complete response. `fields` are extra encoded header fields, such as CLOSE."""
@@ -70,3 +79,13 @@ class ResponseEncoder:
             own,
             content_type,
         )
+
+
+def _encode_routing(view: RoutingView, kind: RequestKind) -> bytes:
+    is_for_leader = kind is RequestKind.WRITE and view.wants_all_writes
+    fields = {
+        NODE_HEADER: view.node,
+        PREFER_HEADER: ", ".join(view.preferred(kind)),
+        LEADER_HEADER: "true" if is_for_leader else "",
+    }
+    return "".join(f"{name}: {value}\r\n" for name, value in fields.items() if value).encode()

@@ -10,7 +10,6 @@ from bitnexus.node.client import leader
 from bitnexus.node.client.http import ConnectError, Response
 from bitnexus.node.client.leader import LeaderFinder
 from bitnexus.node.client.retrying import NodePicker
-from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 from tests.support.in_process_cluster import running_cluster
 
 pytestmark = pytest.mark.asyncio
@@ -70,7 +69,3 @@ async def test_writes_follow_a_change_of_leader_and_its_list_of_nodes(tmp_path, 
         after = await status_after_a_write()
         assert "leader" == after.role
         assert before.node != after.node
-        monkeypatch.setattr(MemberMonitor, "write_nodes", ("unknown", before.node))
-        assert before.node == (await status_after_a_write()).node
-        monkeypatch.setattr(MemberMonitor, "write_nodes", ())
-        assert after.node == (await status_after_a_write()).node

@@ -26,6 +26,7 @@ class MonitorStage:
         self.replica = SimpleNamespace(
             raft=self.raft, halt_reason=None, no_space_reason="", transactions_applied=0
         )
+        self.replica.applied_index = 0
         self.replica.format_switch = SimpleNamespace(applied_format=1)
         self.own = REPORT
         self.connected = {B, C}
