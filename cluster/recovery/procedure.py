@@ -39,6 +39,7 @@ from bitnexus.node.config import INDEX_DIRECTORY, LOCK_FILE, NodeConfig, load_co
 from bitnexus.node.keys.identity import Identity, load_identity, mark_used
 from bitnexus.node.peers.disk_ids import DISK_IDS_FILE
 from bitnexus.node.recovery.bootstrap import Bootstrap, load_bootstrap, remembers
+from bitnexus.node.recovery.repository.check import progress_file
 from bitnexus.node.recovery.repository.errors import NotInRepositoryError
 from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE, is_small
 from bitnexus.node.system.files.chain_origin import ORIGIN_FILE
@@ -336,6 +337,8 @@ def _verify(
         if request.is_confirmed:
             raise refusal
         warn(str(refusal))
+    elif copies.is_repository_empty and request.is_confirmed:  # the node may start a new repository
+        progress_file(config.data_dir, str(config.backup_repository)).unlink(missing_ok=True)
     if copies.refusal is not None:
         if request.is_confirmed:
             raise CommandError(f"{copies.refusal}. Nothing was changed", ExitCode.OTHER_CLUSTER)

@@ -27,7 +27,7 @@ from bitnexus.cluster.offline.freshness import require_current, wait_until_curre
 from bitnexus.cluster.output import counted, print_result, progress_bar, warn
 from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.config import CHAIN_DIRECTORY, load_config
-from bitnexus.node.recovery.repository.check import CheckResult, RepositoryCheck
+from bitnexus.node.recovery.repository.check import CheckResult, RepositoryCheck, require_new
 from bitnexus.node.recovery.repository.repository import Repository, open_repository
 from bitnexus.node.recovery.repository.writer import append_blocks, newest_block
 from bitnexus.node.system.files.chain_origin import is_copy
@@ -113,8 +113,10 @@ def back_up_to_repository(data_dir: Path, location: str, *, as_json: bool) -> No
         stale = wait_until_current(chain, data_dir)
         through, cluster_id = committed_index(chain, data_dir), chain.cluster_id
         last = newest_block(repository, chain, through, may_repair=True)
-        if last is None and stale:
-            _refuse_own_repository(data_dir, location)
+        if last is None:
+            if stale:
+                _refuse_own_repository(data_dir, location)
+            require_new(repository, data_dir)
         first = 0 if last is None else last.index + 1
         with progress_bar("back up", total=max(1, through + 1 - first)) as move:
             for written in append_blocks(repository, chain, after=last, through=through):

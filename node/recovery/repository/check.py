@@ -21,10 +21,12 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.consensus.block import InvalidBlockError, decode_block
+from bitnexus.node.config import split_bucket
 from bitnexus.node.recovery.repository.errors import (
     DamagedRepositoryError,
     RepositoryUnavailableError,
 )
+from bitnexus.node.recovery.repository.objects import DirectoryObjects
 from bitnexus.node.recovery.repository.repository import REWRITE_ADVICE, Listing, segment_name
 from bitnexus.node.recovery.repository.writer import append_blocks
 from bitnexus.node.system.files.staged import write_atomically
@@ -83,6 +85,27 @@ class _Span(msgspec.Struct, array_like=True):
     """A block index and a description. A span with a defect has at most one segment."""
 
 
+def progress_file(data_dir: Path, location: str) -> Path:
+    """Return the file with the spans of a repository. It exists once a check has found blocks."""
+    place = location if split_bucket(location) else os.path.abspath(location)  # noqa: PTH100 - `resolve` depends on the mounts
+    name = sha256(os.fsencode(place)).hexdigest()[:16]
+    return data_dir / f"backup-check-{name}.json"
+
+
+def require_new(repository: Repository, data_dir: Path) -> None:
+    """Raise RepositoryUnavailableError if a directory without blocks has had blocks before.
+
+    A backup into an empty mount point would fill the local disk with a second repository, which a
+    recovery cannot distinguish from the real repository.
+    """
+    file = progress_file(data_dir, repository.location)
+    if isinstance(repository.objects, DirectoryObjects) and file.exists():
+        raise RepositoryUnavailableError(
+            f"{repository.location} had blocks, and is now empty. Mount its volume. If the "
+            f"repository is lost, delete {file} to start a new repository there"
+        )
+
+
 class RepositoryCheck:
     """One run of the check. `through` is a committed block of `chain`, and `now_s` is Unix time."""
 
@@ -99,8 +122,7 @@ class RepositoryCheck:
         self._chain = chain
         self._through = through
         self._now_s = now_s
-        name = sha256(os.fsencode(repository.location)).hexdigest()[:16]
-        self._file = data_dir / f"backup-check-{name}.json"
+        self._file = progress_file(data_dir, repository.location)
         try:
             self._spans = msgspec.json.decode(self._file.read_bytes(), type=list[_Span])
         except (OSError, ValueError):  # the check then reads the repository again

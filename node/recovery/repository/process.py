@@ -16,7 +16,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.recovery.repository.check import RepositoryCheck
+from bitnexus.node.recovery.repository.check import RepositoryCheck, require_new
 from bitnexus.node.recovery.repository.divergence import repository_divergence
 from bitnexus.node.recovery.repository.errors import (
     OtherChainError,
@@ -64,6 +64,8 @@ def main(
             if may_write and overrides_branch(repository, chain, chain_dir.parent):
                 publish_recovery(repository, chain, through)
             raise
+        if last is None:
+            require_new(repository, chain_dir.parent)
         _report(last)
         if may_write:
             for written in append_blocks(repository, chain, after=last, through=through):

@@ -12,7 +12,7 @@ from bitnexus.node.recovery.repository.messages import Checked, Reached
 from bitnexus.node.recovery.repository.repository import segment_name
 from bitnexus.node.runtime import continuous_backup
 from bitnexus.node.runtime.continuous_backup import IDLE_S, RETRY_S, ContinuousBackup
-from tests.node.recovery.repository.stage import back_up, contents
+from tests.node.recovery.repository.stage import back_up, contents, try_backup
 
 pytestmark = pytest.mark.asyncio
 
@@ -76,10 +76,28 @@ async def test_a_failure_raises_the_alarm_until_a_retry_succeeds(node_at, member
     assert 1 == member.backup.metrics["backup_failing"]
     mount.mkdir()
     assert (10, None) == ((await member.at(RETRY_S)).index, member.backup.alarm)
-    shutil.rmtree(mount / "repository")
-    assert 10 == (await member.at(RETRY_S + IDLE_S)).index
-    assert (mount / "repository" / "manifest.json").exists()
     assert 1 == member.backup.metrics["backup_errors_total"]
+
+
+@pytest.mark.parametrize("is_first_leader", [True, False])
+async def test_an_empty_mount_point_gets_no_second_repository(
+    node_at, member_chain, tmp_path, is_first_leader
+):
+    node, location = node_at(30), tmp_path / "mount"
+    back_up(node_at(5), location)
+    await Member(node, member_chain, location, is_leader=is_first_leader).at(0)
+    shutil.rmtree(location)
+    location.mkdir()
+    restarted = Member(node, member_chain, location, is_leader=True)
+    await restarted.at(0)
+    assert "had blocks, and is now empty. Mount its volume" in restarted.backup.alarm.text
+    assert 30 == try_backup(node, location).code
+    assert [] == list(location.iterdir())
+    (progress,) = node.glob("backup-check-*.json")
+    assert str(progress) in restarted.backup.alarm.text
+    progress.unlink()
+    assert 10 == (await restarted.at(RETRY_S)).index
+    assert None is restarted.backup.alarm
 
 
 @pytest.mark.parametrize("is_leader", [True, False])

@@ -9,7 +9,7 @@ import pytest
 from bitnexus.node.recovery.repository.repository import segment_name
 from bitnexus.node.recovery.repository.s3 import RETRIES
 from tests.node.archive_stage import bytes_of, chain_of
-from tests.node.recovery.repository.stage import back_up
+from tests.node.recovery.repository.stage import back_up, try_backup
 from tests.node.recovery.repository.survivor import (
     OWN,
     Survivor,
@@ -111,13 +111,17 @@ def test_the_option_does_not_retry_refused_connections(survivor, s3, monkeypatch
 
 
 def test_an_empty_repository_needs_the_option(survivor):
+    back_up(survivor.folder, survivor.repository)
+    shutil.rmtree(survivor.repository)
     plan = survivor.recover()
     assert "IS EMPTY" in plan.stdout
     assert "has no blocks" in plan.stderr
     code, error = survivor.refusal()
     assert 30 == code
     assert "pass --ignore-repository" in error
+    assert 30 == try_backup(survivor.folder, survivor.repository).code
     assert 0 == survivor.recover("--yes", "--ignore-repository").code
+    assert 0 == try_backup(survivor.folder, survivor.repository).code
 
 
 def test_an_empty_repository_also_stops_a_restore(survivor, tmp_path):
