@@ -47,6 +47,8 @@ if TYPE_CHECKING:
     from bitnexus.cluster.offline.backup import BackupManifest
     from bitnexus.storage.postgres.compare import Difference
 
+CUT_FILE: Final = "cut-chain"
+"""Has the hash of the block at which `node init --until` has cut the directory's chain."""
 _SHOWN_CHANGES: Final = 10
 _PASSING: Final = {ExitCode.DISK_FAILED, ExitCode.POSTGRES, ExitCode.REPOSITORY_UNAVAILABLE}
 """The failures whose cause is outside the restored blocks."""

@@ -24,6 +24,7 @@ from bitnexus.cluster.offline.force_recovery import (
 )
 from bitnexus.cluster.offline.repository_source import RepositorySource
 from bitnexus.cluster.offline.restore import (
+    CUT_FILE,
     BackupSource,
     refuse_other_cluster,
     restore_errors,
@@ -260,6 +261,13 @@ def _own_chain(config: NodeConfig, genesis: Genesis, *, is_confirmed: bool) -> I
         )
         raise CommandError(detail, ExitCode.CORRUPT) from error
     with closing(chain):
+        cut = config.data_dir / CUT_FILE
+        if cut.exists() and cut.read_text() == chain.header(chain.last_index).hash.hex():
+            raise RecoveryRefusedError(
+                "`node init --until` has cut this chain, so its recovery would accept the tokens "
+                "that were revoked later. Pass --from-backup and --until to `cluster restore`, or "
+                "to `node recover` in a directory without a chain"
+            )
         yield chain
 
 

@@ -60,9 +60,13 @@ def test_an_invalid_until_creates_nothing(location, tmp_path, until, code):
     assert not (tmp_path / "new").exists()
 
 
-def test_only_until_warns_about_later_revocations(location, tmp_path):
-    assert "revoked" in try_restore(location, tmp_path / "earlier", "--until", 10).stderr
-    assert "revoked" not in try_restore(location, tmp_path / "whole").stderr
+def test_a_cut_chain_cannot_be_recovered_without_its_later_revocations(location, tmp_path):
+    def refusal(name, *options):
+        restored(location, tmp_path / name, *options)
+        return run("node", "recover", "--unsafe", "--data-dir", tmp_path / name).stderr
+
+    assert "were revoked later" in refusal("earlier", "--until", 10)
+    assert "were revoked later" not in refusal("whole")
 
 
 def test_until_a_time_in_a_lost_segment_fails(location, member_chain, tmp_path):
