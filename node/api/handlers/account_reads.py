@@ -705,6 +705,6 @@ def _not_found(noun: str, identifier: bytes) -> ProblemError:
 
 def no_account_error(name: str, index: int) -> ProblemError:
     """Build the error for an account that does not exist at a block."""
-    advice = ". Check the name against the list of accounts"
+    advice = ". Check the name, and when the account was opened"
     detail = f"account {name!r:.300} does not exist as of block {index}{advice}"
     return ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
