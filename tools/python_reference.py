@@ -101,8 +101,15 @@ def _class(kind: type) -> Iterator[str]:
         yield f"Members: {', '.join(f'`{one.name}`' for one in kind)}."
     fields = dict(field for one in reversed(own) for field in _fields(one))
     yield "\n".join(line for name, line in fields.items() if _is_listed(kind, name))
-    for name in sorted({name for one in own for name in vars(one) if _is_listed(kind, name)}):
+    names = sorted({name for one in own for name in vars(one) if _is_listed(kind, name)})
+    repeated = {name: line for name in names if (line := _difference(kind, name))}
+    if repeated:
+        yield "These methods take the arguments of the methods of `Ledger`:"
+        yield "\n".join(repeated.values())
+    for name in names:
         member = getattr(kind, name)
+        if name in repeated:
+            continue
         if isinstance(member, property):
             yield from (f"#### {kind.__name__}.{name}", _doc(member.__doc__))
         elif inspect.isfunction(member) or inspect.ismethod(member):
@@ -112,6 +119,20 @@ def _class(kind: type) -> Iterator[str]:
                 re.sub("Async(?=Iterator|Generator)", "", call) if kind is bitnexus.Ledger else call
             )
             yield _doc(member.__doc__)
+
+
+def _difference(kind: type, name: str) -> str | None:
+    """Return a list item with a method's differences, if it has the docstring of `Ledger`'s."""
+    member, model = getattr(kind, name), getattr(bitnexus.Ledger, name, None)
+    if kind is bitnexus.Ledger or not inspect.isfunction(member) or model is None:
+        return None
+    own = [parameter.name for parameter in public_parameters(member)]
+    modelled = [parameter.name for parameter in public_parameters(model)]
+    if member.__doc__ != model.__doc__ or not set(own) <= set(modelled):
+        return None
+    line = f"- [`{name}`](#ledger{name})"
+    lacking = [f"`{parameter}`" for parameter in modelled if parameter not in own]
+    return f"{line}, without {', '.join(lacking)}" if lacking else line
 
 
 def _is_listed(kind: type, name: str) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from bitnexus.cluster.cli.app import COMMANDS
@@ -26,10 +27,11 @@ Row: TypeAlias = tuple[str, ...]
 DIRECTORY: Final = ROOT / "docs" / "reference"
 COMMAND: Final = "./tools/dev run python -m tools.reference"
 
-_COMMON: Final = 8
+_COMMON: Final = 6
 """A row that this many commands or routes share is listed once, at the top of the page."""
 _PLAIN_RECORDS: Final = re.compile("/(transaction|totals|users)")
 """Matches the routes for plain records, which are listed last."""
+_PROBLEM: Final = "[Problem](#problem)"
 _LIMITS: Final = {"minimum": "at least", "maximum": "at most", "maxItems": "maximum length"}
 
 
@@ -99,18 +101,30 @@ def _routes() -> Iterator[str]:
         name: list(map(_parameter, routes[name].get("parameters", ()))) for name in routes
     }
     responses = {name: list(map(_response, routes[name]["responses"].items())) for name in routes}
-    common = [*_common_rows(parameters.values()), *_common_rows(responses.values())]
+    nouns = {
+        name: f"errors of {'reads' if name.startswith('GET') else 'writes'}" for name in routes
+    }
+    errors = {
+        noun: _common_rows(
+            [row for row in responses[name] if int(row[0]) >= HTTPStatus.MULTIPLE_CHOICES]
+            for name in routes
+            if nouns[name] == noun
+        )
+        for noun in sorted(set(nouns.values()))
+    }
+    common = _common_rows(parameters.values())
     parameter_header, response_header = ("Parameter", "Type", "Description"), ("Status", "Meaning")
     yield "# Routes"
     yield document["info"]["description"].strip()
     yield (
         "[HTTP conventions](../develop/http.md) apply to all routes. "
-        "Nodes also serve `/openapi.json`."
+        "Nodes also serve `/openapi.json`. The body of an error is a [Problem](#problem)."
     )
     yield "## Common parameters"
-    yield _table(parameter_header, _common_rows(parameters.values()))
-    yield "## Common responses"
-    yield _table(response_header, sorted(_common_rows(responses.values())))
+    yield _table(parameter_header, common)
+    for noun, rows in errors.items():
+        yield f"## Common {noun}"
+        yield _table(response_header, sorted(rows))
     yield "## Requests"
     for name, route in routes.items():
         yield f"### {name}"
@@ -118,7 +132,7 @@ def _routes() -> Iterator[str]:
         if body := route.get("requestBody"):
             yield f"{'Body' if body['required'] else 'Optional body'}: {_content(body)}."
         yield from _own_rows(parameter_header, parameters[name], common, "parameters")
-        yield from _own_rows(response_header, responses[name], common, "responses")
+        yield from _own_rows(response_header, responses[name], errors[nouns[name]], nouns[name])
     yield "## Schemas"
     for name, schema in sorted(document["components"]["schemas"].items()):
         yield f"### {name}"
@@ -139,7 +153,8 @@ def _parameter(parameter: Json) -> Row:
 
 def _response(item: tuple[str, Json]) -> Row:
     status, response = item
-    return status, _sentences(response["description"], f"Body: {_content(response)}")
+    body = _content(response)
+    return status, _sentences(response["description"], body != _PROBLEM and f"Body: {body}")
 
 
 def _content(part: Json) -> str:
@@ -197,7 +212,7 @@ def _own_rows(header: Row, rows: Sequence[Row], common: Sequence[Row], noun: str
     """Yield a table of the rows that are not common, and a line that names the common rows."""
     yield _table(header, [row for row in rows if row not in common])
     if names := ", ".join(row[0] for row in rows if row in common):
-        yield f"[Common {noun}](#common-{noun}): {names}."
+        yield f"[Common {noun}](#common-{noun.replace(' ', '-')}): {names}."
 
 
 def _table(header: Row, rows: Sequence[Row]) -> str:
