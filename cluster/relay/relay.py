@@ -155,8 +155,8 @@ class Relay:
         """
         text = msgspec.json.encode(position).decode().ljust(_LINE_BYTES) + "\n"
         if position.index == self._synced_index:
-            with self._file.open("r+", encoding="utf-8") as stream:
-                stream.write(text)
+            with self._file.open("r+b") as stream:
+                stream.write(text.encode())
         else:
             write_atomically(self._file, text)
         self.position, self._synced_index = position, position.index

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import httpx
 import msgspec
 
-from bitnexus.cluster.relay.endpoint import Endpoint, NoResponseError
+from bitnexus.cluster.relay.endpoint import Endpoint, NoResponseError, ResponseHead
 from bitnexus.node import VERSION
 
 if TYPE_CHECKING:
@@ -141,26 +141,26 @@ class WebhookSender:
             delay_s = backoff_s * random.uniform(0.75, 1)
             try:
                 response = await self._post(webhook)
-                if response.status_code == httpx.codes.REQUEST_ENTITY_TOO_LARGE:
+                if response.status == httpx.codes.REQUEST_ENTITY_TOO_LARGE:
                     size = f"{len(webhook.body):,} bytes"
                     self._warn(f"{webhook.id} ({size}) got status 413; sending its short form")
                     response = await self._post(webhook.shortened())
             except NoResponseError as error:
                 failure = str(error)
             else:
-                if response.is_success:
+                if httpx.codes.is_success(response.status):
                     return
-                if response.status_code == httpx.codes.GONE:
+                if response.status == httpx.codes.GONE:
                     raise ReceiverGoneError(f"the receiver responded to {webhook.id} with 410 Gone")
-                failure = f"status {response.status_code}"
-                if response.has_redirect_location:
+                failure = f"status {response.status}"
+                if httpx.codes.is_redirect(response.status) and "location" in response.headers:
                     failure += " (the relay follows no redirects, so give it the final URL)"
                 delay_s = max(delay_s, _retry_after_s(response.headers.get("retry-after", "")))
             self._warn(f"{webhook.id} was not delivered: {failure}; retrying in {delay_s:.1f} s")
             await self.sleep(delay_s)
             backoff_s = min(2 * backoff_s, MAX_DELAY_S)
 
-    async def _post(self, webhook: Webhook) -> httpx.Response:
+    async def _post(self, webhook: Webhook) -> ResponseHead:
         headers = signed_headers(webhook, self._secrets, int(time.time()))
         return await self._endpoint.post(headers, webhook.body)
 

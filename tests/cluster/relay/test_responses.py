@@ -3,21 +3,25 @@
 import asyncio
 import json
 import ssl
+import threading
 import time
+from collections import Counter
 from contextlib import aclosing, asynccontextmanager, closing, suppress
+from functools import partial
+from types import SimpleNamespace
 
-import httpx
 import pytest
 import standardwebhooks
 
 from bitnexus.cluster.relay import endpoint
-from bitnexus.cluster.relay.endpoint import Endpoint, NoResponseError
+from bitnexus.cluster.relay.endpoint import Endpoint, NoResponseError, ResponseHead
 from bitnexus.cluster.relay.webhooks import (
     ReceiverGoneError,
     Webhook,
     WebhookSender,
     parse_secrets,
     parse_url,
+    signed_headers,
 )
 from tests.node.access_stage import CERTIFICATE
 from tests.stream_server import stream_server
@@ -109,18 +113,70 @@ async def test_connection_is_reused(monkeypatch):
     assert (2, 1) == (len(receiver.events), receiver.connections)
 
 
-async def test_cancellation_that_coincides_with_the_response_is_not_lost():
-    loop = asyncio.get_running_loop()
+async def test_webhooks_share_a_thread_and_need_few_calls(monkeypatch):
+    monkeypatch.setattr(endpoint, "_BODY_TIMEOUT_S", 30)
+    calls = Counter()
+    threading.setprofile(lambda _frame, event, _argument: calls.update([event]))
+    try:
+        async with listening(Receiver(keep_alive=True)) as url:
+            before = set(threading.enumerate())
+            async with aclosing(WebhookSender(url, parse_secrets(SECRET), print)) as sender:
+                for _ in range(50):
+                    await sender.deliver(Webhook("msg_1", b"{}"))
+                assert 1 == len(set(threading.enumerate()) - before)
+    finally:
+        threading.setprofile(None)
+    assert calls["call"] < 50 * 100
 
-    def respond_and_cancel(head):
-        head.set_result(httpx.Response(204))
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        "100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 204\r\n\r\n",
+        "200 OK\ncontent-length: 0\n\n",
+        "200 OK\r\ncontent-length: 0\r\ncontent-length: 0\r\n\r\n",
+        "200 OK\r\nfolded: a\r\n b\r\ncontent-length: 0\r\n\r\n",
+        "200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
+        "200 OK\r\ncontent-length: 200000\r\n\r\n" + "x" * 200_000,
+    ],
+    ids=["interim", "bare LF", "two lengths", "folded", "chunked", "large"],
+)
+async def test_unusual_response_leaves_the_next_request_intact(response):
+    async with (
+        listening(Receiver(response, "410 x\r\n\r\n", keep_alive=True)) as url,
+        aclosing(WebhookSender(url, parse_secrets(SECRET), pytest.fail)) as sender,
+    ):
+        await sender.deliver(Webhook("msg_1", b"{}"))
+        with pytest.raises(ReceiverGoneError):
+            await sender.deliver(Webhook("msg_2", b"{}"))
+
+
+@pytest.mark.parametrize(
+    ("response", "message_id", "cause"),
+    [
+        ("200 OK\r\n", "msg_1", "closed without a response"),
+        ("200 OK\r\na: " + "x" * 110_000, "msg_1", "too large"),
+        (OK, "msg_1\r\nhost: other", "control character"),
+    ],
+    ids=["incomplete", "large", "line break in the id"],
+)
+async def test_invalid_head_is_no_response(response, message_id, cause):
+    headers = signed_headers(Webhook(message_id, b"{}"), parse_secrets(SECRET), int(time.time()))
+    async with listening(Receiver(response)) as url:
+        with closing(Endpoint(url)) as target, pytest.raises(NoResponseError, match=cause):
+            await target.post(headers, b"{}")
+
+
+async def test_cancellation_that_coincides_with_the_response_is_not_lost():
+    def respond_and_cancel(request):
+        request.head.set_result(ResponseHead(204, {}))
         posting.cancel()
 
-    async with listening(Receiver()) as url:
-        with closing(Endpoint(url)) as target:
-            target._exchange = lambda _, head: loop.call_soon_threadsafe(respond_and_cancel, head)
-            posting = asyncio.create_task(target.post({}, b""))
-            await asyncio.wait({posting})
+    target = Endpoint(parse_url("http://127.0.0.1"))
+    put = partial(asyncio.get_running_loop().call_soon, respond_and_cancel)
+    target._connection = SimpleNamespace(requests=SimpleNamespace(put=put))
+    posting = asyncio.create_task(target.post({}, b""))
+    await asyncio.wait({posting})
     assert posting.cancelled()
 
 
@@ -175,18 +231,27 @@ async def test_proxy_tunnels_to_an_https_receiver(scheme, monkeypatch):
         listening(tunnel, scheme, "proxy:p%40ss@") as proxy,
     ):
         assert [] == await deliver(url, proxy)
-        with pytest.raises(NoResponseError, match="ProxyError 407"):
-            await Endpoint(url, proxy.copy_with(userinfo=b"")).post({}, b"")
+        anonymous = Endpoint(url, proxy.copy_with(userinfo=b""))
+        with closing(anonymous), pytest.raises(NoResponseError, match="ProxyError 407"):
+            await anonymous.post({}, b"")
     (headers,) = receiver.headers
     assert ("Basic YTpi", None) == (headers["authorization"], headers.get("proxy-authorization"))
 
 
-async def test_untrusted_receiver_behind_a_proxy_does_not_exhaust_the_connection_pool():
+async def test_proxy_forwards_to_an_http_receiver():
+    async with listening(receiver := Receiver(), user="proxy:p%40ss@") as proxy:
+        assert [] == await deliver(parse_url("http://a:b@127.0.0.1:1/hook?x=1"), proxy)
+    (headers,) = receiver.headers
+    assert "POST http://127.0.0.1:1/hook?x=1 HTTP/1.1" == headers[":"]
+    assert "Basic cHJveHk6cEBzcw==" == headers["proxy-authorization"]
+
+
+async def test_untrusted_receiver_behind_a_proxy_is_rejected_in_every_attempt():
     async with (
         listening(Receiver(), "https") as url,
         listening(tunnel, user="proxy:p%40ss@") as proxy,
     ):
         with closing(Endpoint(url, proxy)) as target:
-            for _ in range(101):
+            for _ in range(2):
                 with pytest.raises(NoResponseError, match="CERTIFICATE_VERIFY_FAILED"):
                     await target.post({}, b"")
