@@ -71,6 +71,11 @@ class ReadBudget:
         """True if the response must not get another item."""
         return _READ_BYTES.get() > self._end or self._returned_bytes > RETURNED_BYTES
 
+    @property
+    def excess_bytes(self) -> int:
+        """The bytes that the task has read beyond the budget. Negative if some are left."""
+        return _READ_BYTES.get() - self._end
+
     def encode(self, item: object) -> Any:  # noqa: ANN401 - takes the item's place in a response
         """Return an item of the response as `msgspec.Raw` JSON, and count its size."""
         return self.add(encode_exact(item))

@@ -12,10 +12,12 @@ from bitnexus.consensus.accounts.operations import (
     Open,
     TransferTerms,
     Update,
+    decode_operation,
     payers_of,
 )
 from bitnexus.consensus.accounts.parties import payees_of
-from bitnexus.consensus.decisions import EFFECTIVE, decode_stored, is_decision
+from bitnexus.consensus.accounts.results import count_plain
+from bitnexus.consensus.decisions import EFFECTIVE, SALT_BYTES, decode_stored
 from bitnexus.node.books.account_views import (
     Recorded,
     author_shown,
@@ -25,7 +27,7 @@ from bitnexus.node.books.account_views import (
 from bitnexus.node.books.date_reads import PLACES
 from bitnexus.node.books.decision_reads import STEP_ROWS, just_before, place_of
 from bitnexus.node.books.decision_sets import DecisionSet, changeable_id, in_sets
-from bitnexus.node.books.read_budget import ENTRY_BYTES, charge, encoded, search_budget
+from bitnexus.node.books.read_budget import ENTRY_BYTES, STEP_BYTES, charge, encoded, search_budget
 from bitnexus.node.index.date_messages import ReadDeclines
 from bitnexus.node.protocol.account_types import Group, GroupMember
 from bitnexus.node.protocol.input.uuid7 import uuid_text
@@ -37,7 +39,7 @@ from bitnexus.storage.index.subjects import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Sequence
+    from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 
     from bitnexus.consensus.accounts.results import Decision
     from bitnexus.node.books.account_views import Scope
@@ -52,9 +54,25 @@ _BLOCK_BYTES: Final = 4 << 10
 _LINE_LENGTH: Final = 3
 """A hold, its capture and a reversal. Declined follow-ups can form longer lines, or a cycle."""
 
-_Candidate = tuple[Place, Recorded | None]
+
+class _Skipped(NamedTuple):
+    """Consecutive decisions that a search has skipped in one step, with their sizes."""
+
+    newest: Place
+    sizes: list[int]
+
+    def cursor(self, budget: ReadBudget) -> Place:
+        """Return the decision that has spent the budget, so that no cursor reveals the steps."""
+        excess_bytes, count = budget.excess_bytes, len(self.sizes)
+        while count > 1 and excess_bytes > self.sizes[count - 1]:
+            count -= 1
+            excess_bytes -= self.sizes[count]
+        return Place(self.newest.index, self.newest.position - count + 1)
+
+
+_Candidate = tuple[Place | _Skipped, Recorded | None]
 """A position at which a page can end, and its decision if that has the wanted outcome."""
-Selected = tuple[Place | None, Recorded | None]
+Selected = tuple[Place | _Skipped | None, Recorded | None]
 """The cursor if the page ends with this item, and the transfer to return, if any."""
 
 
@@ -203,7 +221,7 @@ class TransferReader:
         candidates = (
             self._declines(before, accounts, min(limit, STEP_ROWS))
             if is_declined
-            else self._backwards(before, limit, is_declined=is_declined)
+            else self._backwards(before, limit, accounts, is_declined=is_declined)
         )
 
         async def is_match(recorded: Recorded, related: DecisionSet) -> bool:
@@ -240,7 +258,7 @@ class TransferReader:
             async for cursor, recorded, related in rows:
                 if recorded is not None:
                     transfers.append(budget.encode(await _current(recorded, related, index, scope)))
-                last = cursor
+                last = cursor.cursor(budget) if isinstance(cursor, _Skipped) else cursor
                 if budget.is_spent:
                     break
         return transfers, last
@@ -258,21 +276,24 @@ class TransferReader:
             if len(places) < step:
                 return
             before, step = places[-1], STEP_ROWS
-        async for candidate in self._backwards(before, step, is_declined=True):
+        async for candidate in self._backwards(before, step, accounts, is_declined=True):
             yield candidate
 
     async def _backwards(
-        self, before: Place, step: int, *, is_declined: bool | None
+        self, before: Place, step: int, accounts: Sequence[str], *, is_declined: bool | None
     ) -> AsyncGenerator[_Candidate]:
+        names = [name.encode(errors="replace") for name in accounts]
         last = before.index - (before.position == 0)
         bodies = self._decisions.queries.bodies_backwards(last, step)
         async with aclosing(bodies):
             async for index, body in bodies:
                 end = before.position if index == before.index else None
-                for position in reversed(range(len(body.transactions))[:end]):
-                    raw, place = body.transactions[position], Place(index, position)
-                    if not is_decision(raw):
-                        break  # the plain records precede the decisions
+                for place in _steps(index, body.transactions[:end], names):
+                    if isinstance(place, _Skipped):
+                        await charge(sum(place.sizes))
+                        yield place, None
+                        continue
+                    raw = body.transactions[place.position]
                     await charge(len(raw))
                     is_wanted = is_declined in {None, decode_stored(raw).verdict not in EFFECTIVE}
                     receipt = NodeReceipt(id_of(raw), *place, body.block_hash, body.timestamp_us)
@@ -339,6 +360,34 @@ class TransferReader:
         """Return True if the decision is a transfer that `scope` may see."""
         is_transfer = isinstance(recorded.decision.operation.terms, Movement)
         return is_transfer and await self.is_visible(recorded.decision, scope, related)
+
+
+def _steps(
+    index: int, transactions: Sequence[bytes], names: Sequence[bytes]
+) -> Iterator[Place | _Skipped]:
+    """Yield a block's decisions, newest first. With `names`, skip those that cannot name any."""
+    skipped, size_bytes = None, 0
+    for position in reversed(range(count_plain(transactions), len(transactions))):
+        raw = transactions[position]
+        is_candidate = not names or _may_name(raw, names)
+        if skipped and (is_candidate or size_bytes > STEP_BYTES):
+            yield skipped
+            skipped, size_bytes = None, 0
+        if is_candidate:
+            yield Place(index, position)
+        else:
+            skipped = skipped or _Skipped(Place(index, position), [])
+            skipped.sizes.append(len(raw))
+            size_bytes += len(raw)
+    if skipped:
+        yield skipped
+
+
+def _may_name(raw: bytes, names: Sequence[bytes]) -> bool:
+    """A stored decision contains its accounts' names, unless only its original has them."""
+    if any(map(raw.__contains__, names)):
+        return True
+    return isinstance(decode_operation(decode_stored(raw).parts[0][SALT_BYTES:]).terms, FollowUp)
 
 
 async def _current(
