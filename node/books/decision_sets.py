@@ -168,10 +168,13 @@ class DecisionSet:
         assert found is not None
         return found
 
-    async def with_original(self, recorded: Recorded, *, texts_only: bool = False) -> Recorded:
+    async def with_original(
+        self, recorded: Recorded, *, texts_only: bool = False, in_page: bool = True
+    ) -> Recorded:
         """Add what a follow-up shows of its original, or the metadata that an update has kept.
 
-        `texts_only` omits the released amounts, which an entry does not show.
+        `texts_only` omits the released amounts, which an entry does not show. Only a final capture
+        needs the follow-up before it, but a page counts that follow-up for every capture.
         """
         decision = recorded.decision
         if decision.reason is not None or _source_id(decision) is None:
@@ -179,8 +182,10 @@ class DecisionSet:
         source = await self.known_source(decision)
         if isinstance(decision.operation.terms, Update):
             return replace(recorded, metadata_source=source.decision)
-        original = await self.with_original(source, texts_only=True)  # a capture has a hold
-        earlier = await self._follow_up(recorded, _before_capture)
+        # A reversed capture has a hold.
+        original = await self.with_original(source, texts_only=True, in_page=in_page)
+        is_needed = in_page or (not texts_only and _ends_transfer(recorded))
+        earlier = await self._follow_up(recorded, _before_capture) if is_needed else None
         if texts_only:
             return replace(recorded, original=Original(original.memo, original.reference, None))
         previous = None if earlier is None else earlier.decision.status_change

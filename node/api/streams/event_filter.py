@@ -22,6 +22,7 @@ from bitnexus.consensus.transaction import (
     TOKEN_KIND,
 )
 from bitnexus.node.api.decoding.idempotency_key import CLAIM_RECORD
+from bitnexus.node.api.messages.fast_responses import posted_bodies
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.messages.query import TextParam
 from bitnexus.node.api.messages.reply import encode_json
@@ -30,9 +31,9 @@ from bitnexus.node.books.account_views import Recorded, group_place, kind_shown,
 from bitnexus.node.books.decision_sets import decided_positions
 from bitnexus.node.protocol.account_types import Account, GroupPlace, encode_exact
 from bitnexus.node.protocol.input.uuid7 import uuid_text
-from bitnexus.node.protocol.outcomes import HistoryRow
+from bitnexus.node.protocol.outcomes import Decided, HistoryRow, NodeReceipt
 from bitnexus.node.protocol.shapes import FilteredBlock
-from bitnexus.storage.index.recent import Place
+from bitnexus.storage.index.recent import Place, id_of
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Sequence
@@ -233,22 +234,31 @@ def encode_rows(block: Block) -> list[EncodedTransaction]:
     return rows
 
 
+def encode_simple(block: Block) -> list[bytes | None]:
+    """Return the JSON of each decision that is a simple transfer or hold, and None for the rest."""
+    index, block_hash, time_us, outcomes = block.index, block.hash, block.timestamp_us, []
+    for position in decided_positions(block):
+        raw = block.transactions[position]
+        outcomes.append(Decided(NodeReceipt(id_of(raw), index, position, block_hash, time_us), raw))
+    return posted_bodies(outcomes, scope=None)
+
+
 async def encode_decisions(
-    block: Block, books: AccountReader, decided: BlockRows
+    simple: Sequence[bytes | None], books: AccountReader, decided: BlockRows
 ) -> list[EncodedDecision]:
     """Encode a block's transfers, changed accounts and locks, which are next in `decided`."""
     decisions = []
-    for _ in decided_positions(block):
+    for data in simple:
         _place, row, related = await anext(decided)
-        recorded = await related.with_original(row)
-        field, value = decision_item(recorded, scope=None)
+        recorded = await related.with_original(row, in_page=False)
+        field, value = ("transfers", None) if data else decision_item(recorded, scope=None)
         if field in _DECISION_LISTS:
             parties, kind = (
                 await books.transfers.parties(recorded.decision, related),
                 kind_shown(recorded.decision),
             )
-            data = _encode_item(value, recorded)
-            decisions.append(EncodedDecision(parties, kind, field, data, recorded))
+            text = data or _encode_item(value, recorded)
+            decisions.append(EncodedDecision(parties, kind, field, text, recorded))
     return decisions
 
 

@@ -22,6 +22,8 @@ from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
+import msgspec
+
 from bitnexus.consensus.accounts.results import count_plain
 from bitnexus.consensus.decisions import has_decisions
 from bitnexus.node.api.messages.problems import (
@@ -47,6 +49,7 @@ from bitnexus.node.api.streams.event_filter import (
     FILTER_PARAMETERS,
     encode_decisions,
     encode_rows,
+    encode_simple,
     encode_start,
     read_filter,
 )
@@ -60,8 +63,6 @@ from bitnexus.node.system.limits.step_limiter import StepLimiter
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
-
-    import msgspec
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.api.messages.query import Parameter
@@ -382,13 +383,19 @@ class EventFeed:
     async def _events_of(self, blocks: Sequence[Block], view: EventEncoding) -> list[Event]:
         """Encode blocks up to about `RETURNED_BYTES`, which may omit the last blocks."""
         events, size_bytes = [], 0
-        started = await asyncio.to_thread(lambda: [_encode(block, view) for block in blocks])
+
+        def begin(block: Block) -> tuple[Event | list[BlockItem], list[bytes | None]]:
+            return _encode(block, view), [] if view is EventEncoding.HEADER else encode_simple(
+                block
+            )
+
+        started = await asyncio.to_thread(lambda: [begin(block) for block in blocks])
         async with aclosing(in_sets(self._node.books.decisions, in_blocks(blocks))) as decided:
-            for block, start in zip(blocks, started, strict=True):
+            for block, (start, simple) in zip(blocks, started, strict=True):
                 if not isinstance(start, Event):
-                    events.append(await _with_decisions(block, start, decided))
+                    events.append(await _with_decisions(block, start, simple, decided))
                 elif view is EventEncoding.ROWS:
-                    decisions = await encode_decisions(block, self._node.books, decided)
+                    decisions = await encode_decisions(simple, self._node.books, decided)
                     events.append(Event(start.data, start.rows, decisions) if decisions else start)
                 else:
                     events.append(start)
@@ -490,12 +497,18 @@ def _encode(block: Block, view: EventEncoding) -> Event | list[BlockItem]:
     return _block_event(block, block_detail(block, items))
 
 
-async def _with_decisions(block: Block, plain: list[BlockItem], decided: BlockRows) -> Event:
+async def _with_decisions(
+    block: Block, plain: list[BlockItem], simple: Sequence[bytes | None], decided: BlockRows
+) -> Event:
     """Return the event of a whole block, whose decisions are next in `decided`."""
     items = [*plain]
-    while len(items) < len(block.transactions):
+    for data in simple:
         _, recorded, related = await anext(decided)
-        items.append(decision_item(await related.with_original(recorded), scope=None).as_json())
+        if data is None:
+            recorded = await related.with_original(recorded, in_page=False)
+            items.append(decision_item(recorded, scope=None).as_json())
+        else:
+            items.append(BlockItem("transfers", msgspec.Raw(data)))
     return _block_event(block, block_detail(block, items))
 
 

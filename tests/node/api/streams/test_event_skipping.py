@@ -45,13 +45,13 @@ async def test_skipping_changes_no_event(monkeypatch, page_bytes):
 
 
 async def test_blocks_of_other_accounts_are_not_encoded(monkeypatch):
-    encoded, encode = [], events.encode_decisions
+    encoded, encode = [], events.encode_simple
 
-    def record(block, *rest):
+    def record(block):
         encoded.append(block.index)
-        return encode(block, *rest)
+        return encode(block)
 
-    monkeypatch.setattr(events, "encode_decisions", record)
+    monkeypatch.setattr(events, "encode_simple", record)
     monkeypatch.setattr(events, "SHARED_BLOCKS", 0)
     async with await payment_ledger() as ledger:
         other = await ledger.transfer("bank", "shop", "1", "EUR")
