@@ -20,7 +20,7 @@ from bitnexus.consensus.accounts.operations import (
     Expire,
     GroupSlot,
     RecordTerms,
-    check_operation,
+    check_size,
     decode_operation,
     operation_bytes,
 )
@@ -73,7 +73,7 @@ class Outcome(NamedTuple):
 
 
 def link(requests: Sequence[bytes]) -> list[bytes]:
-    """Make unsigned account operations the members of a group. Raises InvalidTransactionError."""
+    """Make valid, unsigned operations the members of a group. Raises InvalidTransactionError."""
     if not 1 <= len(requests) <= MAX_GROUP_OPERATIONS:
         detail = (
             f"has {len(requests)} operations, but a group must have 1 to {MAX_GROUP_OPERATIONS}"
@@ -82,12 +82,14 @@ def link(requests: Sequence[bytes]) -> list[bytes]:
     operations = list(map(decode_operation, requests))
     if any(isinstance(one.terms, Expire | RecordTerms) or one.signatures for one in operations):
         raise InvalidTransactionError("operations", "must be account operations, not yet signed")
-    digest = _digest(operations)
+    pairs = zip(requests, operations, strict=True)
+    digest = _digest([_content(one) if one.terms.options.group else raw for raw, one in pairs])
     members = [
-        operation_bytes(_with_slot(operation, GroupSlot(position, len(operations), digest)))
+        ENCODER.encode(_with_slot(operation, GroupSlot(position, len(operations), digest)))
         for position, operation in enumerate(operations)
     ]
-    check_group(list(map(check_operation, members)))
+    check_size(max(members, key=len))
+    _check_limits(operations, members)
     return members
 
 
@@ -101,9 +103,21 @@ def slot_of(raw: bytes) -> GroupSlot | None:
         return None
 
 
-def has_members(transactions: Sequence[bytes]) -> bool:
-    """Return True if any of the transactions is a member of a group."""
-    return _GROUP_KEY in b"".join(transactions) and any(map(slot_of, transactions))
+def groups_in(transactions: Sequence[bytes]) -> list[range]:
+    """Return the positions of each group in a list. This does not verify the groups' digests.
+
+    Raises InvalidTransactionError if a group is incomplete.
+    """
+    if _GROUP_KEY not in b"".join(transactions):
+        return []
+    slots = list(map(slot_of, transactions))
+    groups: list[range] = []
+    for start, slot in enumerate(slots):
+        if slot is not None and not (groups and start in groups[-1]):
+            size = min(max(slot.size, 1), MAX_GROUP_OPERATIONS)
+            _check_slots(slots[start : start + size], size, slot.digest)
+            groups.append(range(start, start + size))
+    return groups
 
 
 def group_size(raw: bytes) -> int:
@@ -126,15 +140,9 @@ def check_group(operations: Sequence[Operation]) -> None:
     slots = [operation.terms.options.group for operation in operations]
     if slots == [None]:
         return
-    digest = None if None in slots else _digest(operations)
-    if digest is None or slots != [GroupSlot(n, len(slots), digest) for n in range(len(slots))]:
-        raise InvalidTransactionError("group", "needs all of its members, unchanged and in order")
-    if len({operation.id for operation in operations}) < len(operations):
-        raise InvalidTransactionError("id", "occurs twice in the group")
-    size_bytes = sum(len(operation_bytes(operation)) for operation in operations)
-    if size_bytes > MAX_GROUP_BYTES:
-        detail = f"has {size_bytes} bytes; the limit is {MAX_GROUP_BYTES}"
-        raise InvalidTransactionError("group", detail)
+    digest = b"" if None in slots else _digest(list(map(_content, operations)))
+    _check_slots(slots, len(slots), digest)
+    _check_limits(operations, list(map(ENCODER.encode, operations)))
 
 
 def decide_run(
@@ -246,10 +254,24 @@ def _with_slot(operation: Operation, slot: GroupSlot | None) -> Operation:
     return replace(operation, terms=replace(terms, options=replace(terms.options, group=slot)))
 
 
-def _digest(operations: Sequence[Operation]) -> bytes:
-    """Hash the list of the members' encodings, without their slots and their signatures."""
-    contents = [
-        operation_bytes(replace(_with_slot(operation, None), signatures=()))
-        for operation in operations
-    ]
+def _check_slots(slots: list[GroupSlot | None], size: int, digest: bytes) -> None:
+    if slots != [GroupSlot(position, size, digest) for position in range(size)]:
+        raise InvalidTransactionError("group", "needs all of its members, unchanged and in order")
+
+
+def _check_limits(operations: Sequence[Operation], members: Sequence[bytes]) -> None:
+    if len({operation.id for operation in operations}) < len(operations):
+        raise InvalidTransactionError("id", "occurs twice in the group")
+    size_bytes = sum(map(len, members))
+    if size_bytes > MAX_GROUP_BYTES:
+        detail = f"has {size_bytes} bytes; the limit is {MAX_GROUP_BYTES}"
+        raise InvalidTransactionError("group", detail)
+
+
+def _content(operation: Operation) -> bytes:
+    """Encode a member without its slot and its signatures."""
+    return operation_bytes(replace(_with_slot(operation, None), signatures=()))
+
+
+def _digest(contents: Sequence[bytes]) -> bytes:
     return sha256(DOMAIN_TAG + ENCODER.encode(contents)).digest()

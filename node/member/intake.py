@@ -9,10 +9,11 @@ an id that is queued, sealed or applied. It also marks each of this member's own
 it queues, because a later leader can commit the sealed copy and still refuse a forwarded copy.
 
 An ordered batch is queued or refused as a whole, because a payment that overtook its deposit would
-be declined forever. A group (`consensus/accounts/groups.py`) is a batch that is never reduced, and
-is queued only if all of its ids are new. If an id is in flight, either that id is committed, which
-settles the whole group, or it is lost, and a later copy of the group is queued. Each member of a
-group binds all the others, so a conflict of one member proves that no member can ever be committed.
+be declined forever. A batch can contain groups (`consensus/accounts/groups.py`), and a group is
+queued only if all of its ids are new. Otherwise the batch is queued without that group, which keeps
+the order. An id in flight precedes the batch in the log, so it is committed no later than the
+batch, and that settles the whole group. Each member binds all the others, so a conflict of one
+member proves that no member can ever be committed.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from itertools import filterfalse
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.consensus.accounts.groups import group_size
+from bitnexus.consensus.accounts.groups import group_size, slot_of
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.messages import ForwardRefusal
 from bitnexus.consensus.ready import NEVER_US
@@ -34,7 +35,7 @@ from bitnexus.node.member.sealing_pace import SMALL_PIPELINE_BLOCKS, SealingPace
 
 if TYPE_CHECKING:
     from collections import Counter
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Mapping, Sequence
 
     from bitnexus.consensus.messages import Forward, MemberId
     from bitnexus.consensus.raft import Raft
@@ -60,7 +61,6 @@ class _Unit(Enum):
     ALL = auto()
     """Independent transactions, which the caller offers singly if they do not fit together."""
     BATCH = auto()
-    GROUP = auto()
 
 
 class Intake(Route):
@@ -126,9 +126,7 @@ class Intake(Route):
         transactions = self._pending.unsettled_part(batch)
         authors = dict.fromkeys(transactions, batch.author) if batch.author else {}
         self._pending.note_queued(*transactions)
-        return not self._admit(
-            transactions, authors, _Unit.GROUP if batch.is_group else _Unit.BATCH
-        )
+        return not self._admit(transactions, authors, _Unit.BATCH)
 
     def take_forward(
         self, source: MemberId, forward: Forward, now_us: int
@@ -144,9 +142,9 @@ class Intake(Route):
             self._dropped["forwarded transaction is invalid"] += len(forward.transactions)
             return None
         new = self.dedup.without_duplicates(forward.transactions, self._dropped)
-        is_group = bool(forward.transactions) and group_size(forward.transactions[0]) > 1
-        if is_group and len(new) < len(forward.transactions):
-            return None
+        if len(new) < len(forward.transactions):
+            new = list(_whole_groups(dict(new), forward.transactions).items())
+        is_group = len(new) > 1 and group_size(new[0][1]) == len(new)
         self.note_arrivals(len(new), now_us, is_group=is_group)
         has_accounts = raft.log.roster.format_at(raft.log.last_index) >= ACCOUNTS_FORMAT
         transactions = dict(valid_transactions(new, self._dropped, has_accounts=has_accounts))
@@ -174,8 +172,7 @@ class Intake(Route):
         """
         new = self.dedup.without_in_flight(transactions)
         if len(new) < len(transactions):
-            if unit is _Unit.GROUP:
-                return []  # the group is sent again later
+            new = _whole_groups(new, transactions.values())
             authors = {new_id: authors[new_id] for new_id in new if new_id in authors}
         if unit is not _Unit.SINGLE:
             is_queued = self.mempool.add_all(new, authors, is_batch=unit is not _Unit.ALL)
@@ -246,3 +243,15 @@ class Intake(Route):
         """Record that the block `index` was applied, so that its clients may submit again."""
         self.dedup.unapplied.difference_update(ids)
         self._pace.answered(len(ids) - self._books.expiries.applied(index), now_us)
+
+
+def _whole_groups(new: dict[bytes, bytes], offered: Collection[bytes]) -> dict[bytes, bytes]:
+    """Return the `new` transactions, except the groups that have other `offered` members."""
+    if not new:
+        return new
+    omitted = set(offered).difference(new.values())
+    broken = {slot.digest for slot in map(slot_of, omitted) if slot is not None}
+    if not broken:
+        return new
+    slots = zip(new.items(), map(slot_of, new.values()), strict=True)
+    return dict(pair for pair, slot in slots if slot is None or slot.digest not in broken)

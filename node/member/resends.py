@@ -8,6 +8,7 @@ are all of its transitions:
     its backoff ends, and it may be in transit      It waits for `RESEND_US` again.
     its backoff ends, and it is lost or refused     It is sent, and its delay doubles.
     a full leader has capacity again                A delay that has grown ends.
+    a contested id within a batch is settled        The rest of the batch is sent.
     a new leader, a reconnection, or a backlog      It is sent, and its backoff restarts.
 
 Forwards commit in order, so a loss shows when the oldest transaction stops advancing. Until then,
@@ -100,6 +101,13 @@ class Resends:
     def add_batch(self, batch: Submission) -> None:
         """Make an ordered batch due."""
         self.batches[batch] = Backoff()
+
+    def resume_batches(self) -> None:
+        """Make each batch due whose last copy ended early, if its rest can now be sent."""
+        for batch in self.batches:
+            if batch.awaited_slot is not None and not batch.is_open(batch.awaited_slot):
+                batch.awaited_slot = None
+                self.add_batch(batch)
 
     def restart(self, now_us: int) -> None:
         """Send everything again, because earlier copies may be lost."""

@@ -118,6 +118,7 @@ class Submissions:
             return 0
         oldest = next(iter(self.pending))
         self.pending.settle_block(block, ids)
+        self.resends.resume_batches()
         if oldest not in self.pending:
             self.resends.note_progress(now_us)
         return before - len(self.pending)
@@ -169,16 +170,20 @@ class Submissions:
         self, submission: Submission, places: Sequence[Place | None], no_space_reason: str | None
     ) -> list[bytes]:
         """Accept or settle each transaction of a submission, and return the accepted ids."""
+        for slot, group in submission.groups.items():  # a group is recorded whole, in one block
+            if (
+                places[slot]
+                and submission.is_open(slot)
+                and None in places[group.start : group.stop]
+            ):
+                self.pending.refuse_group(submission, slot)
         new_slots = [slot for slot, place in enumerate(places) if place is None]
-        if submission.is_group and 0 < len(new_slots) < len(places):  # a group is in one block
-            self.pending.refuse_group(submission, min(set(range(len(places))) - set(new_slots)))
-            return []
         is_fitting_batch = submission.is_ordered and self._may_hold_batch(submission, new_slots)
         accepted: list[bytes] = []
         for slot, place in enumerate(places):
             transaction_id = submission.ids[slot]
             if not submission.is_open(slot):
-                continue  # the client gave up
+                continue  # the client gave up, or the group has a conflict
             waiter = Waiter(submission.transactions[slot], submission, slot)
             if place is not None:
                 self.retries.settle(submission, slot, place)

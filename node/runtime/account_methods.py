@@ -38,7 +38,12 @@ from bitnexus.node.protocol.input.account_requests import (
     signed_as,
 )
 from bitnexus.node.protocol.input.identifiers import describe_id
-from bitnexus.node.protocol.input.operation_lists import Draft, ListMethods, check_size
+from bitnexus.node.protocol.input.operation_lists import (
+    Draft,
+    ListMethods,
+    check_signed_size,
+    items_of,
+)
 from bitnexus.node.protocol.input.operations import operation_id_bytes
 from bitnexus.node.protocol.input.signing import sign_all
 from bitnexus.node.protocol.input.times import basis_for, parse_moment
@@ -350,14 +355,15 @@ class AccountMethods(ListMethods):
             await require_format_of(self, raws, timeout_s=timeout_s)
             pause = partial(asyncio.sleep, 0)
             run = await DryRun.begin(self, pause, timeout_s=timeout_s)
-            for part in [raws] if is_atomic else [[raw] for raw in raws]:
-                for decision in await run.decide(part):
+            for item in items_of(drafts):
+                for decision in await run.decide([one.raw for one in item]):
                     if isinstance(decision, Refusal):
                         raise RefusedError(decision)
                     results.append(dry_result(self, decision, None))
             return results
         raws = await self._sign(raws)
-        check_size(raws, is_atomic=is_atomic)
+        signed = [draft._replace(raw=raw) for draft, raw in zip(drafts, raws, strict=True)]
+        check_signed_size(signed, is_atomic=is_atomic)
         await require_format_of(self, raws, timeout_s=timeout_s)
         outcomes = await self.submit(raws, timeout_s=timeout_s, is_ordered=True)
         if is_atomic and (refusal := group_refusal(outcomes)) is not None:

@@ -308,5 +308,6 @@ async def _record_first_half(nodes: MemoryNodes, request: Request) -> Response:
         content["receipts"] += [problem for _ in body[field][count:]]
     elif "results" in content:
         failed = {"status": "failed", "problem": problem}
-        content["results"] += [{"id": rest} | failed for rest in request.subjects[count:]]
+        unrecorded = request.subjects[len(content["results"]) :]
+        content["results"] += [{"id": rest} | failed for rest in unrecorded]
     return replace(response, content=msgspec.json.encode(content))

@@ -254,7 +254,9 @@ def _format_call(step: CallStep) -> str:
 def _text_ids(request: Request) -> Iterator[tuple[str, str]]:
     """Yield the UUID and the text of each text id that a request writes."""
     body = msgspec.json.decode(request.body or b"{}")
-    members = [fields for member in body.get("operations", ()) for fields in member.values()]
+    items = body.get("operations", ())
+    listed = [member for item in items for member in item.get("atomic", [item])]
+    members = [fields for member in listed for fields in member.values()]
     for fields in (body, *body.get("transfers", ()), *members):
         if "id" in fields and not _UUID.fullmatch(fields["id"]):
             yield str(id_to_uuid(fields["id"])), fields["id"]
@@ -264,14 +266,22 @@ def _request_arguments(request: Request) -> str:
     _, *segments = request.path.removeprefix(LEDGER_PATH).split("/")
     body: Any = msgspec.json.decode(request.body) if request.body else request.parameters
     if "operations" in body:
-        members = [pair for member in body["operations"] for pair in member.items()]
-        return _listed([f"{kind}({_arguments(fields)})" for kind, fields in members])
+        return _operations(body["operations"])
     if items := body.get("transfers") or body.get("transactions"):
         return _listed([f"({_arguments(fields)})" for fields in items])
     subject = (
         repr(unquote(segments[0])) if segments and request.path.startswith(LEDGER_PATH) else ""
     )
     return ", ".join(filter(None, [subject, _arguments(body)]))
+
+
+def _operations(items: list[dict[str, Any]]) -> str:
+    texts = [
+        f"{kind}({_operations(value) if kind == 'atomic' else _arguments(value)})"
+        for item in items
+        for kind, value in item.items()
+    ]
+    return _listed(texts)
 
 
 def _arguments(fields: dict[str, Any]) -> str:

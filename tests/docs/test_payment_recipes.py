@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from bitnexus import ClusterMismatchError, ConflictError, Ledger, UnknownOutcomeError
+from bitnexus import BatchError, ClusterMismatchError, ConflictError, Ledger, UnknownOutcomeError
 from bitnexus.testing import MemoryLedger
 from tests.cluster.up_stage import DEADLINE_S, descendants_of, up, wait_for_ends
 from tests.docs.payment_pages import Intercepted, read_page, reason_of
@@ -33,6 +33,7 @@ FREEZES = {
     "Conditional account update": ("guard:from", "debits"),
     "Forced reversal": ("ada:wallet", "all"),
     "Currency exchange": ("ada:wallet", "debits"),
+    "Trades between two holds": ("bank", "debits"),
     "Capture with a tip": ("hotel", "all"),
     "Capture after expiry": ("hotel", "all"),
     "Waterfall": ("loan:transit", "debits"),
@@ -40,7 +41,7 @@ FREEZES = {
 }
 """For each recipe, a freeze that declines it."""
 NAMES = list(FREEZES)
-WRITES = {"open_account", "transfer", "capture", "void", "reverse", "atomic"}
+WRITES = {"open_account", "transfer", "capture", "void", "reverse", "atomic", "batch"}
 DAY_S = 86_400
 
 
@@ -76,7 +77,7 @@ def interleavings(name, action, calls=None):
         with MemoryLedger() as ledger:
             application = Application(ledger, name)
             spy = Mock(side_effect=partial(action, application))
-            with suppress(UnknownOutcomeError):
+            with suppress(UnknownOutcomeError, BatchError):
                 application.run(position, spy, calls)
             if not spy.called:
                 assert position, "the action never ran"

@@ -101,9 +101,17 @@ def with_ids(path, body):
 
 
 def _list_with_ids(members, is_group):
-    if members is None or not all(isinstance(member, dict) for member in members):
+    if not isinstance(members, list | tuple) or not all(
+        isinstance(member, dict) for member in members
+    ):
         return members
-    named = [{kind: _with_id(body) for kind, body in member.items()} for member in members]
+    named = [
+        {
+            kind: _list_with_ids(body, is_group=True) if kind == "atomic" else _with_id(body)
+            for kind, body in member.items()
+        }
+        for member in members
+    ]
     if not is_group:
         return named
     has_id = any(map(operator.eq, named, members))

@@ -56,7 +56,8 @@ def operations_command(
 ) -> None:
     """Record a JSON file of operations as an atomic group or an ordered batch.
 
-    The file is {"atomic": true, "operations": [{"transfer": {...}}, {"capture": {...}}]}. If an
+    The file is {"atomic": true, "operations": [{"transfer": {...}}, {"capture": {...}}]}. In a
+    batch, which omits "atomic": true, an item can also be a group: {"atomic": [...]}. If an
     operation is declined, also in a dry run, the command exits with code 29.
     """
     read = _read(file)

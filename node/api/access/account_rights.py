@@ -6,6 +6,7 @@ account. A rejection is the same whether or not the other account, transfer or i
 
 from __future__ import annotations
 
+from collections import ChainMap
 from datetime import UTC, date, datetime
 from itertools import accumulate
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -39,6 +40,7 @@ from bitnexus.node.api.messages.problems import (
     error_problem,
     fault_error,
 )
+from bitnexus.node.protocol.input.operation_lists import items_of
 from bitnexus.node.protocol.input.references import is_uuid8
 from bitnexus.node.protocol.outcomes import ChainFormatError
 from bitnexus.node.protocol.rights import Right
@@ -46,7 +48,7 @@ from bitnexus.node.runtime.lock_order import LockOrder, reopen_advice
 from bitnexus.node.runtime.write_budget import WriteBudget
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from bitnexus.consensus.accounts.operations import Operation, Terms
     from bitnexus.consensus.accounts.parties import Parties
@@ -139,40 +141,42 @@ class Authorizer:
         )
 
     async def rejections(
-        self, members: Sequence[Requested], *, is_group: bool = False, stops: bool = False
+        self, members: Sequence[Requested], *, stops: bool = False
     ) -> list[Problem | None]:
         """Return why each operation is rejected, or None. With `stops`, end at a rejection.
 
-        Raises ProblemError if the request exceeds its budget.
+        A group is rejected as a whole. Raises ProblemError if the request exceeds its budget.
         """
         problems: list[Problem | None] = []
-        # A member of a group can stand for its id, because other content fails the whole group.
-        budget, earlier = self._budget, {} if is_group else self.earlier
-        for member in members:
-            if budget.step_left_bytes < 0:
-                await budget.pause()
+        budget = self._budget
+        for item in items_of(members):
+            # A member of a group can stand for its id, because other content fails the whole group.
+            vouches = bool(item[0].group_size) and self._client.users is not None
+            earlier = ChainMap({}, self.earlier) if vouches else self.earlier
+            problem = None
             try:
-                if not self.check(member) or is_group:
-                    operation = await self._check_against_chain(member, earlier)
-                    earlier |= {operation.id: operation} if is_group else {}
-                problems.append(None)
+                for member in item:
+                    if budget.step_left_bytes < 0:
+                        await budget.pause()
+                    if not self.check(member) or vouches:
+                        operation = await self._check_against_chain(member, earlier)
+                        earlier.update({operation.id: operation} if vouches else {})
             except InvalidTransactionError as error:
                 raise fault_error(ProblemKind.TOO_LARGE, f"$.{error.field}", error.detail) from None
             except (ProblemError, ChainFormatError) as error:
                 budget.step_left_bytes -= _REJECTION_BYTES + len(member.raw)
-                problems.append(error_problem(error))
-                if stops:
-                    break
+                problem = error_problem(error)
+            problems += [problem] * len(item)
+            if stops and problem:
+                break
         return problems
 
-    async def first_rejection(
-        self, members: Sequence[Requested], *, is_group: bool
-    ) -> Problem | None:
+    async def first_rejection(self, members: Sequence[Requested]) -> Problem | None:
         """Return why operations cannot be submitted together, or None."""
-        return (await self.rejections(members, is_group=is_group, stops=True))[-1]
+        return (await self.rejections(members, stops=True))[-1]
 
     async def _check_against_chain(
-        self, member: Requested, earlier: dict[bytes, Operation]
+        self, member: Requested, earlier: Mapping[bytes, Operation]
     ) -> Operation:
         """Complete `check`. A decision never changes, so only a rejection needs a read barrier."""
         operation = decode_operation(member.raw)
@@ -188,7 +192,7 @@ class Authorizer:
         return operation
 
     async def _fault(
-        self, member: Requested, operation: Operation, earlier: dict[bytes, Operation]
+        self, member: Requested, operation: Operation, earlier: Mapping[bytes, Operation]
     ) -> ProblemError | None:
         client, node, terms = self._client, self._node, operation.terms
         if (scope := client.users) is not None:
@@ -227,7 +231,9 @@ class Authorizer:
             # A leader that cannot read format 4 would ignore the mark of `lock_guard`.
             await self._node.require_format(AUTHORS_FORMAT, timeout_s=self._timeout_s)
 
-    async def _owns(self, scope: Users, terms: FollowUp, earlier: dict[bytes, Operation]) -> bool:
+    async def _owns(
+        self, scope: Users, terms: FollowUp, earlier: Mapping[bytes, Operation]
+    ) -> bool:
         """Return True if `scope` covers all accounts on whose behalf a follow-up acts."""
         if (member := earlier.get(terms.original)) is not None:
             if isinstance(member.terms, Capture) and isinstance(terms, Reverse):

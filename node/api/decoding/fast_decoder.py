@@ -49,6 +49,7 @@ class Requested(msgspec.Struct, gc=False):
     """The bytes to submit. `operation_decoder` sets them and the JSON `path`."""
     path: str = "$"
     reopen: bool = False
+    group_size: int = 0
 
 
 class _Strict(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=False):

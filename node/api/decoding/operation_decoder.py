@@ -8,6 +8,7 @@ so that it does not block the event loop.
 from __future__ import annotations
 
 import asyncio
+import re
 from bisect import bisect_right
 from functools import partial
 from itertools import accumulate, takewhile
@@ -44,7 +45,6 @@ from bitnexus.node.protocol.input.operation_lists import (
     MAX_GROUPS,
     MEMBER_SHAPES,
     Draft,
-    check_size,
     draft_of,
     finish,
 )
@@ -92,13 +92,16 @@ def _object(*fields: Any) -> msgspec.json.Decoder[Any]:  # noqa: ANN401 - see `d
 
 
 _Items: Final = _array(MAX_BATCH_OPERATIONS)
+_Members: Final = _array(MAX_GROUP_OPERATIONS)
 _BATCH_DECODER: Final = _object(("transfers", _Items))
 _LIST_DECODER: Final = _object(
     ("operations", _Items),
     ("atomic", bool, UNSET),
     ("dry_run", bool, UNSET),
-    ("groups", _array(MAX_GROUPS, _array(MAX_GROUP_OPERATIONS)), UNSET),
+    ("groups", _array(MAX_GROUPS, _Members), UNSET),
 )
+_GROUP_START: Final = re.compile(rb'\{\s*"atomic"')
+_GROUP_DECODER: Final = _object(("atomic", _Members))
 _MEMBER_DECODER: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 
 
@@ -108,7 +111,6 @@ class RequestedList(NamedTuple):
     members: list[Requested]
     is_atomic: bool = False
     is_dry_run: bool = False
-    groups: Sequence[list[Requested]] = ()
 
     @property
     def drafts(self) -> list[Draft]:
@@ -119,6 +121,7 @@ class RequestedList(NamedTuple):
                 IdSource(one.key, one.text_id, one.reopen),
                 one.has_id,
                 one.signatures or (),
+                one.group_size,
             )
             for one in self.members
         ]
@@ -141,33 +144,36 @@ def read_operation(body: bytes, kind: str, key: str | None = None, **in_path: An
 
 async def read_batch(body: bytes) -> RequestedList:
     """Decode `{"transfers": [...]}`. Raises ProblemError for the first error."""
-    texts = _items(_envelope(body, _BATCH_DECODER, 3).transfers)
-    reader = _ListReader("transfers", len(texts), kind="transfer")
-    members = await reader.read(texts, "$.transfers")
+    reader = _ListReader("transfers", kind="transfer")
+    reader.add(_items(_envelope(body, _BATCH_DECODER, 3).transfers), "$.transfers")
+    members = await reader.read()
     if reader.quotes + 2 != count_quotes(body):
         raise fault_error(ProblemKind.INVALID_CONTENT, "$.transfers", "is a duplicate key")
     return RequestedList(members)
 
 
-async def read_operations(body: bytes, *, allows_groups: bool = False) -> RequestedList:
+async def read_operations(body: bytes) -> RequestedList:
     """Decode `{"operations": [...]}`, and link groups. Raises ProblemError for the first error."""
     document = _envelope(body, _LIST_DECODER, 4)
     is_atomic, is_dry_run = document.atomic is True, document.dry_run is True
     texts = _items(document.operations)
-    listed = [] if document.groups is UNSET else list(map(_items, _items(document.groups)))
-    if listed and (is_atomic or is_dry_run or not allows_groups):
-        detail = "is allowed only in an HTTP request without `atomic` and `dry_run`"
-        raise fault_error(ProblemKind.INVALID_CONTENT, "$.groups", detail)
+    listed = [] if document.groups is UNSET else _items(document.groups)
+    if listed and is_atomic:
+        raise fault_error(ProblemKind.INVALID_CONTENT, "$.groups", "is not allowed with `atomic`")
     if len(listed) > MAX_GROUPS:
         raise fault_error(ProblemKind.TOO_LARGE, "$.groups", f"has more than {MAX_GROUPS} groups")
-    reader = _ListReader("operations", sum(map(len, [texts, *listed])), is_dry_run=is_dry_run)
-    read = reader.read_group if is_atomic else reader.read
-    members = await read(texts, "$.operations") if texts or not listed else []
-    groups = [await reader.read_group(one, f"$.groups[{at}]") for at, one in enumerate(listed)]
+    reader = _ListReader("operations", is_dry_run=is_dry_run)
+    if is_atomic or not (texts or listed):
+        reader.add(texts, "$.operations", is_group=is_atomic)
+    else:
+        await reader.add_items(texts)
+    for position, group in enumerate(listed):
+        reader.add(_items(group), f"$.groups[{position}]", is_group=True)
+    members = await reader.read()
     keys = sum(value is not UNSET for value in astuple(document))
     if reader.quotes + 2 * keys != count_quotes(body):
         raise fault_error(ProblemKind.INVALID_CONTENT, "$", "has a duplicate key")
-    return RequestedList(members, is_atomic, is_dry_run, groups)
+    return RequestedList(members, is_atomic, is_dry_run)
 
 
 def slices(sizes: Sequence[int], limit: int) -> Iterator[slice]:
@@ -180,49 +186,78 @@ def slices(sizes: Sequence[int], limit: int) -> Iterator[slice]:
 
 
 class _ListReader:
-    """Decodes the lists of one body, which share the limits of an ordered batch."""
+    """Collects the operations of one body as one ordered batch, and then decodes them."""
 
-    def __init__(
-        self, field: str, count: int, *, kind: str | None = None, is_dry_run: bool = False
-    ) -> None:
+    def __init__(self, field: str, *, kind: str | None = None, is_dry_run: bool = False) -> None:
         """Without a `kind`, each item names its kind."""
-        check_ordered_batch(field, count, 0)
         self.quotes = 0
         self._field, self._kind, self._is_dry_run = field, kind, is_dry_run
+        self._texts: list[bytes] = []
+        self._places: list[str] = []
+        self._group_sizes: list[int] = []
+        self._groups: list[tuple[slice, str]] = []
         self._size_bytes = 0
         self._step = 0.0
         """The share of an event-loop iteration that has been used."""
 
-    async def read(self, texts: list[bytes], path: str, *, signs: bool = True) -> list[Requested]:
+    def add(self, texts: list[bytes], path: str, *, is_group: bool = False) -> None:
         if not texts:
             raise fault_error(ProblemKind.INVALID_CONTENT, path, "must not be empty")
+        start, count = len(self._texts), len(texts)
+        if is_group:
+            if count > MAX_GROUP_OPERATIONS:
+                detail = f"exceeds the limit of {MAX_GROUP_OPERATIONS} items for an atomic group"
+                raise fault_error(ProblemKind.TOO_LARGE, path, detail)
+            self._groups.append((slice(start, start + count), path))
+        check_ordered_batch(self._field, start + count, 0)
+        self._texts += texts
+        self._places += [f"{path}[{position}]" for position in range(count)]
+        self._group_sizes += [count if is_group else 0] * count
+
+    async def add_items(self, texts: list[bytes]) -> None:
+        """Add the items of `operations`, which are operations and groups."""
+        check_ordered_batch(self._field, len(texts), 0)
+        for position, text in enumerate(texts):
+            place = f"$.operations[{position}]"
+            if _GROUP_START.match(text):
+                await self._begin(len(text) / MAX_FAST_BYTES)
+                group = _envelope(bytes(text), _GROUP_DECODER, 3, place).atomic
+                self.add(_items(group), f"{place}.atomic", is_group=True)
+                self.quotes += 2
+            else:
+                self._texts.append(text)
+                self._places.append(place)
+                self._group_sizes.append(0)
+        check_ordered_batch(self._field, len(self._texts), 0)
+
+    async def read(self) -> list[Requested]:
         members: list[Requested] = []
-        kind, sizes = self._kind, list(map(len, texts))
+        kind, texts, sizes = self._kind, self._texts, list(map(len, self._texts))
         for part in slices(sizes, MAX_FAST_BYTES):
             await self._begin(sum(sizes[part]) / MAX_FAST_BYTES)
             for at, fast in enumerate(decode_fast(texts[part], kind), part.start):
-                place = f"{path}[{at}]"
+                place = self._places[at]
                 if fast is None:
                     await self._begin(sizes[at] / _SLICE_BYTES)
                 one = fast or _read_member(bytes(texts[at]), kind, place)
                 one.path = place if kind else f"{place}.{one.kind}"
+                one.group_size = self._group_sizes[at]
                 if one.signatures and self._is_dry_run:
                     raise fault_error(
                         ProblemKind.INVALID_CONTENT, f"{one.path}.signatures", _UNSIGNED
                     )
-                one.raw = _signed(one) if one.signatures and signs else one.content
+                one.raw = _signed(one) if one.signatures and not one.group_size else one.content
                 members.append(one)
             self.quotes += count_quotes(b"".join(texts[part]))
             self._add_size(sum([len(one.raw) for one in members[part]]))
+        for part, path in self._groups:
+            await self._link(members[part], path, sum(sizes[part]))
         return members
 
-    async def read_group(self, texts: list[bytes], path: str) -> list[Requested]:
-        size_bytes = sum(map(len, texts))
+    async def _link(self, members: list[Requested], path: str, size_bytes: int) -> None:
+        await self._begin(size_bytes / _SLICE_BYTES)
+        link = partial(finish, RequestedList(members).drafts, is_atomic=True)
         try:
-            check_size([b""] * len(texts), is_atomic=True)
-            members = await self.read(texts, path, signs=False)
-            await self._begin(size_bytes / _SLICE_BYTES)
-            link = partial(finish, RequestedList(members).drafts, is_atomic=True)
             drafts = await asyncio.to_thread(link) if size_bytes > _LARGE_GROUP_BYTES else link()
         except InvalidTransactionError as error:
             is_large = error.field in {"operations", "group"}
@@ -230,9 +265,9 @@ class _ListReader:
             detail = f"an id {error.detail}" if error.field == "id" else error.detail
             raise fault_error(kind, path + error.field.partition("operations")[2], detail) from None
         for one, draft in zip(members, drafts, strict=True):
-            self._add_size(len(draft.raw) - len(one.raw))
+            self._size_bytes += len(draft.raw) - len(one.raw)
             one.raw = draft.raw
-        return members
+        self._add_size(0)
 
     async def _begin(self, share: float) -> None:
         """Yield to the event loop, unless some more work fits into this iteration."""
@@ -246,12 +281,12 @@ class _ListReader:
         check_ordered_batch(self._field, 0, self._size_bytes)
 
 
-def _envelope(body: bytes, decoder: msgspec.json.Decoder[Any], depth: int) -> Any:  # noqa: ANN401 - the decoder's type
+def _envelope(body: bytes, decoder: msgspec.json.Decoder[Any], depth: int, path: str = "$") -> Any:  # noqa: ANN401 - the decoder's type
     try:
         return decoder.decode(body)
     except DECODE_ERRORS as error:
         raise explain(
-            body[:MAX_TEXT_BYTES], error, "$", depth, cast("type", decoder.type)
+            body[:MAX_TEXT_BYTES], error, path, depth, cast("type", decoder.type)
         ) from None
 
 

@@ -6,7 +6,6 @@ and its outcome is final for its id, even if it is a decline.
 
 from __future__ import annotations
 
-from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
@@ -25,6 +24,7 @@ from bitnexus.node.books.account_views import Recorded, decline_error, lock_view
 from bitnexus.node.protocol.account_shapes import FailedTransfer
 from bitnexus.node.protocol.account_types import encode_exact
 from bitnexus.node.protocol.input.account_requests import FOLLOW_UP_SHAPES
+from bitnexus.node.protocol.input.operation_lists import items_of
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import Decided, Refusal, RefusalReason
 from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
@@ -87,7 +87,7 @@ async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
 
 async def record_operations(api: ApiContext, request: ApiRequest) -> Reply:
     """Decide an atomic group, or a batch with any number of groups, or make a dry run."""
-    read = await _read_list(api, request, partial(read_operations, allows_groups=True))
+    read = await _read_list(api, request, read_operations)
     call, members = WriteCall(api, request, "operations"), read.members
     if read.is_dry_run:
         async with slot(api.scans, request, request.query.integer("timeout_ms")):
@@ -95,11 +95,10 @@ async def record_operations(api: ApiContext, request: ApiRequest) -> Reply:
     elif read.is_atomic:
         results = await call.render(members, await call.record(members, is_group=True))
     else:
-        results = await call.record_each(members, read.groups)
+        results = await call.record_each(members)
     request.trace.has_denied_item = any(
         not isinstance(one, bytes) and one.status == HTTPStatus.FORBIDDEN for one in results
     )
-    members = [one for run in (members, *read.groups) for one in run]
     return _list_reply(members, results, b',"dry_run":' + encode_exact(read.is_dry_run))
 
 
@@ -153,12 +152,11 @@ async def _read_list(
     await refuse_slowly_while_full(api)
     async with api.bodies.to_read(api.node, len(request.body), request.source):
         read = await decode(request.body)
-    api.bodies.note_read(len(request.body), sum(map(len, [read.members, *read.groups])))
-    if not read.is_atomic and not read.is_dry_run:
-        _require_ids(read.members)
-    for group in [read.members] if read.is_atomic else read.groups:
-        if not read.is_dry_run and not any(member.has_id for member in group):
-            _require_ids(group, ". One id is enough for a group")
+    api.bodies.note_read(len(request.body), len(read.members))
+    if not read.is_dry_run and not all(member.has_id for member in read.members):
+        for item in items_of(read.members):
+            if not any(member.has_id for member in item):
+                _require_ids(item, ". One id is enough for a group" if item[0].group_size else "")
     return read
 
 

@@ -21,6 +21,7 @@ from bitnexus.node.books.account_views import Recorded
 from bitnexus.node.books.conflicts import ConflictExplainer
 from bitnexus.node.member.build_outcome import group_refusal
 from bitnexus.node.protocol.account_types import encode_exact
+from bitnexus.node.protocol.input.operation_lists import items_of
 from bitnexus.node.protocol.outcomes import Decided, LedgerError, Refusal, RefusalReason, Wait
 from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
 from bitnexus.node.protocol.shapes import Problem
@@ -31,6 +32,7 @@ from bitnexus.storage.errors import DamagedBlockError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
+    from bitnexus.consensus.accounts.results import Decision
     from bitnexus.node.api.decoding.fast_decoder import Requested
     from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
     from bitnexus.node.books.account_views import Scope
@@ -43,7 +45,7 @@ if TYPE_CHECKING:
 
 _Result = TypeVar("_Result")
 _STEP_BYTES: Final = 16 << 10
-"""The groups to submit, or the results to build in Python, per event-loop iteration."""
+"""The results to build in Python per event-loop iteration."""
 _FAST_STEP_BYTES: Final = 64 << 10
 """The requests and holds whose results the C library builds per event-loop iteration."""
 
@@ -70,7 +72,7 @@ class WriteCall:
     ) -> list[Decided | Refusal]:
         """Submit operations, unless any of them is forbidden. `claim` is recorded before them."""
         checked = self._authorizer.representatives(members)
-        if problem := await self._authorizer.first_rejection(checked, is_group=is_group):
+        if problem := await self._authorizer.first_rejection(checked):
             raise ProblemError(problem)
         if claim is not None:
             await self._record_claim(claim, transaction_id(members[0].raw))
@@ -79,16 +81,15 @@ class WriteCall:
             raise ProblemError(await self._problem(refusal, members))
         return outcomes
 
-    async def record_each(self, members: _Members, groups: Sequence[_Members]) -> Results:
-        """Record a batch and some groups. Each operation and each group can fail alone.
+    async def record_each(self, members: _Members) -> Results:
+        """Record a batch. Each operation and each group can fail alone.
 
         After an outcome that needs a retry, the later parts of a batch are not submitted.
         """
         results: Results = []
-        parts = [members] if self._scope is None else _parts(members)
-        for part in parts:
+        for part in [members] if self._scope is None else _parts(members):
             try:
-                new = await self._record_part(part, groups if part is parts[-1] else ())
+                new = await self._record_part(part)
             except HANDLED_ERRORS as error:
                 if not results:
                     raise
@@ -97,7 +98,7 @@ class WriteCall:
                 stops = [one for one in new if isinstance(one, Problem) and one.retry_after_s]
             results += new
             if stops:
-                return results + stops[:1] * (sum(map(len, [members, *groups])) - len(results))
+                return results + stops[:1] * (len(members) - len(results))
         return results
 
     async def dry_run(self, members: _Members, *, is_group: bool) -> Results:
@@ -106,25 +107,25 @@ class WriteCall:
         # Choose the block first, so that the rights are never checked against an older block.
         run = await DryRun.begin(node, partial(asyncio.sleep, 0), timeout_s=self._timeout_s)
         results: Results = []
-        for part in [members] if is_group else [[one] for one in members]:
-            if (problem := await authorizer.first_rejection(part, is_group=is_group)) is not None:
+        for item in items_of(members):
+            outcomes: Sequence[Decision | Refusal] = ()
+            if (problem := await authorizer.first_rejection(item)) is None:
+                try:
+                    outcomes = await run.decide([one.raw for one in item])
+                except InvalidTransactionError as error:
+                    path = f"$.{error.field}"
+                    raise fault_error(ProblemKind.TOO_LARGE, path, error.detail) from None
+                if (refusal := group_refusal(outcomes)) is not None:
+                    problem = await self._problem(refusal, item)
+            if problem is not None:
                 if is_group:
                     raise ProblemError(problem)
-                results.append(problem)
+                results += [problem] * len(item)
                 continue
-            try:
-                outcomes = await run.decide([one.raw for one in part])
-            except InvalidTransactionError as error:
-                raise fault_error(ProblemKind.TOO_LARGE, f"$.{error.field}", error.detail) from None
-            if is_group and (refusal := group_refusal(outcomes)) is not None:
-                raise ProblemError(await self._problem(refusal, part))
-            for one in outcomes:
-                if isinstance(one, Refusal):
-                    results.append(await self._problem(one, part))
-                    continue
-                results.append(encode_exact(dry_result(node, one, self._scope)))
-                if one.operation.id in run.new:
-                    authorizer.earlier[one.operation.id] = one.operation
+            for decision in cast("Sequence[Decision]", outcomes):
+                results.append(encode_exact(dry_result(node, decision, self._scope)))
+                if decision.operation.id in run.new:
+                    authorizer.earlier[decision.operation.id] = decision.operation
         return results
 
     async def render(
@@ -173,43 +174,17 @@ class WriteCall:
             raise fault_error(ProblemKind.INVALID_CONTENT, "header.idempotency-key", detail)
         raise ProblemError(refusal_problem(replace(outcome, id=payment_id)))
 
-    async def _record_part(self, members: _Members, groups: Sequence[_Members]) -> Results:
+    async def _record_part(self, members: _Members) -> Results:
         problems = await self._authorizer.rejections(members)
-        runs: list[_Members] = [
-            [one for one, problem in zip(members, problems, strict=True) if problem is None]
-        ]
-        for group in groups:
-            problem = await self._authorizer.first_rejection(group, is_group=True)
-            problems += [problem] * len(group)
-            runs += [group] if problem is None else []
-        outcomes = await (self._submit_all(runs) if groups else self._submit(runs[0]))
-        results = iter(await self.render([one for run in runs for one in run], outcomes))
+        allowed = [one for one, problem in zip(members, problems, strict=True) if problem is None]
+        outcomes: list[Decided | Refusal | Problem] = list(await self._submit(allowed))
+        end = 0
+        for item in items_of(allowed) if group_refusal(outcomes) else ():
+            start, end = end, end + len(item)
+            if item[0].group_size and (refusal := group_refusal(outcomes[start:end])):
+                outcomes[start:end] = [await self._problem(refusal, item)] * len(item)
+        results = iter(await self.render(allowed, outcomes))
         return [problem or next(results) for problem in problems]
-
-    async def _submit_all(self, runs: Sequence[_Members]) -> _Outcomes:
-        """Submit a batch and the groups after it concurrently, so that they can share a block."""
-
-        async def submit(run: _Members) -> _Outcomes:
-            try:
-                return await self._submit(run)
-            except HANDLED_ERRORS as error:
-                return [error_problem(error)] * len(run)
-
-        self._request.begin_submit()  # the timeout must not refuse a request whose tasks can run
-        tasks: list[asyncio.Task[_Outcomes]] = []
-        async with asyncio.TaskGroup() as running:
-            for part in slices([sum([len(one.raw) for one in run]) for run in runs], _STEP_BYTES):
-                if tasks:
-                    await asyncio.sleep(0)
-                tasks += [running.create_task(submit(run)) for run in runs[part]]
-        outcomes = list(tasks[0].result())
-        # Conflicts are explained here, because the tasks share neither steps nor a `ReadBudget`.
-        for group, task in zip(runs[1:], tasks[1:], strict=True):
-            if (refusal := group_refusal(task.result())) is None:
-                outcomes += task.result()
-            else:
-                outcomes += [await self._problem(refusal, group)] * len(group)
-        return outcomes
 
     async def _submit(self, members: _Members) -> list[Decided | Refusal]:
         if not members:
@@ -242,15 +217,17 @@ async def read_after(outcome: Decided, read: Awaitable[_Result]) -> _Result:
 
 
 def _parts(members: _Members) -> list[_Members]:
-    """Split a scoped token's batch before each follow-up whose original is in the same part.
+    """Split a scoped token's batch before each item that follows up an earlier item of its part.
 
     Another client could record the original's id first. The right to a follow-up is therefore
-    checked only against a committed original.
+    checked only against a committed original, or against a member of the same group.
     """
-    parts, start, ids = [], 0, set[bytes]()
-    for position, member in enumerate(members):
-        if member.original in ids:
-            parts.append(members[start:position])
-            start, ids = position, set()
-        ids.add(transaction_id(member.raw))
-    return [*parts, members[start:]]
+    parts: list[list[Requested]] = [[]]
+    ids = set[bytes]()
+    for item in items_of(members):
+        if any(member.original in ids for member in item):
+            parts.append([])
+            ids.clear()
+        parts[-1] += item
+        ids.update(transaction_id(member.raw) for member in item)
+    return list(parts)

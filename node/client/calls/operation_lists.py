@@ -7,12 +7,16 @@ from typing import TYPE_CHECKING, Any
 from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.client.accounts import AccountCalls, BatchOutcomes
 from bitnexus.node.client.calls.shared_requests import GroupWrite, operations_request
-from bitnexus.node.client.calls.write_requests import member_of
+from bitnexus.node.client.calls.write_requests import batch_items, member_of
 from bitnexus.node.client.errors import BatchError, UnavailableError, UnknownOutcomeError
 from bitnexus.node.client.outcomes import validating
 from bitnexus.node.client.tracing import traced
 from bitnexus.node.protocol.account_shapes import OperationResults, read_listed
-from bitnexus.node.protocol.input.operation_lists import ListMethods, check_size, first_with_id
+from bitnexus.node.protocol.input.operation_lists import (
+    ListMethods,
+    check_signed_size,
+    first_with_id,
+)
 from bitnexus.node.protocol.input.uuid7 import uuid_texts
 
 if TYPE_CHECKING:
@@ -39,9 +43,9 @@ class ListCalls(AccountCalls, ListMethods):
         raws = [one.raw for one in drafts]
         if not is_dry_run:  # a node could record a signed dry run
             raws = await self._sign(raws, timeout_s)
-            with validating():
-                check_size(raws, is_atomic=is_atomic)
         signed = [one._replace(raw=raw) for one, raw in zip(drafts, raws, strict=True)]
+        with validating():
+            check_signed_size(signed, is_atomic=is_atomic)
         attempts = self._attempts(timeout_s)
         if is_atomic and not is_dry_run:
             group = GroupWrite(signed)
@@ -52,7 +56,7 @@ class ListCalls(AccountCalls, ListMethods):
     async def _send_list(
         self, drafts: Sequence[Draft], attempts: Attempts, *, is_atomic: bool, is_dry_run: bool
     ) -> list[AnyResult]:
-        members = list(map(member_of, drafts))
+        members = list(map(member_of, drafts)) if is_atomic else batch_items(drafts)
         body = {"operations": members, "atomic": is_atomic, "dry_run": is_dry_run}
         ids = uuid_texts([transaction_id(one.raw) for one in drafts])
         batch = BatchOutcomes(ids, OperationResults, read_listed)

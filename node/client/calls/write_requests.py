@@ -13,11 +13,14 @@ from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.transaction import decode_transaction
 from bitnexus.node.client.http_calls import LEDGER_PATH, path_segment
 from bitnexus.node.client.retrying import Request
+from bitnexus.node.protocol.input.operation_lists import items_of
 from bitnexus.node.protocol.input.signing import listed_signatures
 from bitnexus.node.protocol.input.times import time_text
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from bitnexus.node.protocol.input.identifiers import IdSource
     from bitnexus.node.protocol.input.operation_lists import Draft
 
@@ -124,6 +127,14 @@ def member_of(draft: Draft) -> dict[str, dict[str, Any]]:
     if not draft.has_id:
         del body["id"]
     return {kind: body}
+
+
+def batch_items(drafts: Sequence[Draft]) -> list[dict[str, Any]]:
+    """Return the `operations` of a batch, in which each group is one item."""
+    return [
+        {"atomic": list(map(member_of, item))} if item[0].group_size else member_of(item[0])
+        for item in items_of(drafts)
+    ]
 
 
 def _conditions_and_controls(options: terms.Options) -> dict[str, Any]:

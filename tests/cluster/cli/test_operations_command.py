@@ -53,6 +53,21 @@ def test_a_batch_reports_each_failure(command, order):
     assert balance() == 1
 
 
+def test_a_batch_decides_its_groups_in_order(served, command, tmp_path):
+    _, ada, shop = served.open()
+
+    def group(name, amount):
+        payments = pay(ada, shop, "1", id=f"{ada}:{name}"), pay(ada, shop, amount)
+        return [{"transfer": payment} for payment in payments]
+
+    items = [{"atomic": group("a", "60")}, {"atomic": group("b", "60")}]
+    body = {"operations": items, "groups": [group("c", "38")]}
+    (file := tmp_path / "journal.json").write_text(json.dumps(body))
+    for option in ("--dry-run", "", ""):
+        results = json.loads(command(f"operations {file} --json {option}", 29).stdout)["results"]
+        assert ["posted", "declined", "posted"] == [result["status"] for result in results[1::2]]
+
+
 def test_a_group_is_prepared_signed_and_submitted(command, order, tmp_path):
     write, balance = order
     key, prepared = tmp_path / "key.pem", tmp_path / "prepared.json"

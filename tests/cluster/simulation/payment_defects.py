@@ -54,7 +54,7 @@ def ignores_the_lock(right):
 
 # Groups
 
-QUEUES_SINGLY = intake, "group_size", replaced(lambda _raw: 1)
+QUEUES_SINGLY = intake, "_whole_groups", replaced(lambda new, _offered: new)
 """The leader deduplicates a forwarded group id by id, like an ordered batch."""
 
 

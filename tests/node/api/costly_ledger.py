@@ -190,6 +190,7 @@ def _reused_ids():
     return [
         *lists,
         listed("transfer", [TAKEN[0] | {"id": "c:pending"}, *versions]),
+        listed("atomic", [[{"transfer": version | {"id": "c:race"}}] for version in versions]),
         listed("transfer", [SMALL | {"id": one["id"]} for one in TAKEN], atomic=True),
         listed("transfer", TAKEN * 4),
         listed("capture", [RETRIED] * 50),

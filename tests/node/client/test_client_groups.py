@@ -1,7 +1,9 @@
 """`atomic()`, `batch()`, dry runs and prepared groups, against a cluster and in memory."""
 
 import json
+from contextlib import suppress
 from decimal import Decimal
+from random import Random
 from unittest.mock import Mock
 from uuid import UUID, uuid4
 
@@ -24,7 +26,7 @@ from bitnexus import (
     id_to_uuid,
 )
 from bitnexus.node.protocol.input.operation_lists import member_id
-from bitnexus.testing import AsyncMemoryLedger, MemoryLedger
+from bitnexus.testing import AsyncMemoryLedger, MemoryLedger, explore
 from tests.node.books_thread import real_or_memory as served
 
 __all__ = ["served"]
@@ -285,6 +287,100 @@ def test_a_group_with_an_unknown_outcome_is_retried_with_the_error_s_id(recorded
             run()
         assert run(id=caught.value.transaction_id) == ["accepted", "posted"]
         assert balances(ledger, "ada") == ["5.00"]
+
+
+def send_journal(ledger, journal, ada, shop):
+    with ledger.batch() as batch:
+        for number, amount in journal:
+            if number % 3 == 0:
+                batch.transfer(shop, ada, amount, "EUR", id=f"{ada}:{number}")
+                continue
+            with batch.atomic() as group:
+                group.transfer(ada, shop, amount, "EUR", id=f"{ada}:{number}")
+                group.transfer(ada, shop, "1", "EUR")
+    return batch.results
+
+
+def test_a_journal_is_decided_in_order_and_a_replay_with_other_cuts_changes_nothing(ledger, names):
+    _, ada, shop = names
+    random = Random(1)
+    journal = [(number, random.randint(1, 60)) for number in range(40)]
+    balance, expected = 100, []
+    for number, amount in journal:
+        after = balance + amount if number % 3 == 0 else balance - amount - 1
+        is_accepted = 0 <= after <= 100
+        expected += ["posted" if is_accepted else "declined"] * (2 if number % 3 else 1)
+        balance = after if is_accepted else balance
+
+    runs = []
+    for end, size in ((20, 7), (40, 40), (40, 3)):
+        parts = [journal[:end][start : start + size] for start in range(0, end, size)]
+        runs.append([result for part in parts for result in send_journal(ledger, part, ada, shop)])
+
+    assert expected == [result.status for result in runs[1]]
+    assert runs[0] == runs[1][: len(runs[0])]
+    assert runs[1] == runs[2]
+    assert balance == ledger.account(ada).balance
+
+
+def test_a_group_has_the_same_outcome_in_a_batch_and_alone(ledger, names):
+    _, ada, shop = names
+    with ledger.batch() as batch:
+        batch.transfer(ada, shop, "1", "EUR")
+        with batch.atomic() as nested:
+            every_kind(nested, ada, shop)
+        with pytest.raises(InvalidContentError, match="only when their `with` block ends"):
+            _ = nested.results
+    with ledger.atomic() as alone:
+        every_kind(alone, ada, shop)
+    assert EVERY_STATUS == statuses(nested.results)
+    assert alone.results == nested.results
+
+
+def test_a_conflict_fails_only_its_own_group_of_a_batch(ledger, names):
+    _, ada, shop = names
+    with pytest.raises(BatchError) as caught:
+        send_journal(ledger, [(1, 5), (1, 6), (2, 7)], ada, shop)
+    kinds = [type(outcome) for outcome in caught.value.outcomes]
+    assert [Transfer] * 2 + [ConflictError] * 2 + [Transfer] * 2 == kinds
+
+
+def test_a_misplaced_operation_or_group_is_rejected_before_anything_is_sent(ledger, names):
+    _, ada, shop = names
+    with ledger.batch() as batch:
+        with suppress(KeyError), batch.atomic() as abandoned:
+            abandoned.transfer(ada, shop, "1", "EUR")
+            with pytest.raises(InvalidContentError, match="before the `with` block of its group"):
+                batch.transfer(ada, shop, "1", "EUR")
+            with pytest.raises(InvalidContentError, match="cannot contain a group"):
+                abandoned.atomic()
+            raise KeyError
+        batch.transfer(ada, shop, "2", "EUR")
+    assert [] == abandoned.results
+    with pytest.raises(InvalidContentError, match="never closed"), ledger.batch() as batch:
+        batch.atomic().transfer(ada, shop, "1", "EUR")
+    too_long = pytest.raises(InvalidContentError, match=r"operations\[0\]\.atomic: has 101 items")
+    with too_long, ledger.batch() as batch, batch.atomic() as group:
+        for _ in range(101):
+            group.transfer(ada, shop, "0.01", "EUR")
+    assert ["2.00"] == balances(ledger, shop)
+
+
+def test_explore_cuts_a_batch_between_its_groups():
+    outcomes = []
+
+    def job(ledger):
+        with pytest.raises(BatchError) as caught:
+            send_journal(ledger, [(1, 5), (2, 6), (3, 1)], "ada", "shop")
+        outcomes.extend(caught.value.outcomes)
+
+    def test(ledger, run):
+        ledger.open_account("ada", currency="EUR", floor=None)
+        ledger.open_account("shop", currency="EUR")
+        run.job(job, ledger)
+
+    explore(test, replay="0:partial-batch")
+    assert [Transfer] * 2 + [UnknownOutcomeError] * 3 == list(map(type, outcomes))
 
 
 @pytest.mark.asyncio

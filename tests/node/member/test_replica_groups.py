@@ -1,6 +1,8 @@
 """Groups through whole replicas: each id has one outcome, and a group is never split."""
 
 from contextlib import ExitStack
+from itertools import chain
+from random import Random
 from uuid import UUID
 
 import pytest
@@ -150,6 +152,85 @@ def test_a_race_for_an_id_across_a_change_of_leader_has_one_winner(make_bank, lo
     assert found in [group_wins, single_wins]
     if lost is AppendReply:
         assert found == (group_wins if first == "group" else single_wins)
+    assert_at_rest(bank)
+
+
+def relay(count):
+    """Return groups that are accepted only in this order, because each spends the last payout."""
+    return [
+        link([pay("ada", "bank", str(number)), pay("bank", "ada", str(number + 1))])
+        for number in range(1, count + 1)
+    ]
+
+
+@pytest.mark.parametrize("lost", [Forward, Append, AppendReply])
+def test_the_groups_of_a_batch_keep_their_order_across_a_change_of_leader(bank, monkeypatch, lost):
+    monkeypatch.setattr(books, "DECISIONS_PER_BLOCK", 3)
+    batch = [pay("bank", "ada", "1"), *chain(*relay(20))]
+    old, follower = bank.leader, bank.followers()[0]
+    passing = iter(range(0 if lost is Forward else 3))
+    bank.held = lambda message: isinstance(message, lost) and next(passing, None) is None
+    outcomes = bank.submit(follower, *batch)
+    bank.run_for(20_000)
+    assert [] == outcomes
+    bank.crash(old.raft.member)
+    bank.held = lambda _message: False
+    bank.elect()
+    bank.run_for(200_000)
+    assert ["ok"] * len(batch) == results(outcomes)
+    assert_at_rest(bank)
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_a_conflict_ends_only_its_own_group_of_a_batch(bank, at, is_committed):
+    first, second = relay(2)
+    bank.saves_held = set() if is_committed else set(bank.hosts)
+    bank.submit(bank.leader, rival(1))
+    bank.run_for(50_000)
+    outcomes = bank.submit(at(bank), pay("bank", "ada", "1"), *first, *ORDER, *second)
+    bank.run_for(50_000)
+    bank.saves_held = set()
+    bank.run_for(200_000)
+    assert ["ok"] * 3 + [CONFLICT] * 3 + ["ok"] * 2 == results(outcomes)
+    assert 1 == outcomes[3].position
+    assert_at_rest(bank)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_batch_with_contested_ids_has_the_outcomes_of_its_items_sent_singly(bank, seed):
+    random = Random(seed)
+
+    def journal(ids):
+        random.seed(seed)
+        items = []
+        for _ in range(12):
+            members = [
+                pay(*random.sample(("bank", "ada", "shop"), 2), "1", operation_id=operation_id)
+                for operation_id in random.sample(ids, random.randint(1, 3))
+            ]
+            is_repeat = items and not random.randrange(4)
+            item = link(members) if random.randrange(3) else members[:1]
+            items.append(random.choice(items) if is_repeat else item)
+        return items
+
+    def reset():
+        for name in ("ada", "shop"):
+            ((balance, _),) = bank.balances(name)
+            if balance:
+                bank.decide(pay(name, "bank", str(balance // 100)))
+
+    singly = journal([UUID(int=number) for number in range(1, 21)])
+    expected = [result for item in singly for result in results(bank.decide(*item))]
+    reset()
+    first, *rest = journal([UUID(int=number) for number in range(101, 121)])
+    bank.saves_held = set(bank.hosts)
+    racing = bank.submit(bank.leader, *first)
+    bank.settle()
+    outcomes = bank.submit(random.choice(bank.running), *chain(*rest))
+    bank.settle()
+    bank.saves_held = set()
+    bank.run_for(500_000)  # less than the delay of a resend
+    assert expected == results(racing + outcomes)
     assert_at_rest(bank)
 
 

@@ -151,9 +151,7 @@ async def test_random_lists_are_decoded_alike(compare, seed):
     for _ in range(200):
         members = [{kind: varied(body)} for kind, body in random.sample(MEMBERS, 3)]
         more = random.choice([{}, {"atomic": True}, {"dry_run": True}, {"groups": [members[1:]]}])
-        await compare(
-            read_operations, damaged(text({"operations": members} | more)), allows_groups=True
-        )
+        await compare(read_operations, damaged(text({"operations": members} | more)))
         await compare(
             read_batch, damaged(text({"transfers": list(map(varied, random.sample(TAKEN, 3)))}))
         )
