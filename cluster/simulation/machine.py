@@ -378,7 +378,7 @@ class Machine:
         message = decode_message(raw)
         term = self.running.raft.term
         self._has_other_input |= not isinstance(message, AppendReply | HeartbeatReply)
-        self._world.watch.arrives(source, message)
+        self._world.watch.arrives(self, source, message)
         self.driver.receive(source, message)
         if self._world.trace.is_readable:
             name = f"node{self._world.numbers[source] + 1}"

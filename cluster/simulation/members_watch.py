@@ -36,6 +36,7 @@ class Watched(Protocol):
     name: str
     member: MemberId
     life: int
+    paused_until_us: int
     clock: Clock
     chain: SimulatedChain
     replica: Replica | None

@@ -27,7 +27,7 @@ MAX_STALL_US: Final = 3_000_000
 
 
 class _Round(NamedTuple):
-    leadership: Leadership | None
+    leadership: Leadership
     sent_us: int
     heartbeats: Sequence[Envelope]
 
@@ -44,14 +44,18 @@ class HeartbeatRepeater:
         self._repeated_us = 0
 
     def record(self, envelopes: Sequence[Envelope]) -> None:
-        """Keep the heartbeats that request a reply. The event loop calls this after it sends."""
+        """Keep a round of heartbeats to all followers. The event loop calls this after it sends.
+
+        A round for reads does not replace it, because the other followers would then time out.
+        """
+        leadership = self._raft.leadership
         heartbeats = [
             one
             for one in envelopes
             if type(one.message) is Heartbeat and one.message.round != NO_REPLY
         ]
-        if heartbeats:
-            self._last = _Round(self._raft.leadership, self._now_us(), heartbeats)
+        if heartbeats and leadership is not None and len(heartbeats) == len(leadership.followers):
+            self._last = _Round(leadership, self._now_us(), heartbeats)
 
     def clear(self) -> None:
         """Repeat nothing until the next heartbeats are recorded."""
@@ -60,7 +64,7 @@ class HeartbeatRepeater:
     def take_due(self) -> tuple[Sequence[Envelope], int]:
         """Return the heartbeats to send now, and the microseconds until the next call."""
         last, now_us, pause_us = self._last, self._now_us(), self._raft.config.stall_us
-        if last is None or last.leadership is None or last.leadership is not self._raft.leadership:
+        if last is None or last.leadership is not self._raft.leadership:
             return (), pause_us
         if now_us - last.sent_us > self.max_stall_us + pause_us:
             return (), pause_us

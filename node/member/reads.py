@@ -3,12 +3,16 @@
 A read first waits for the next request, then for the response to that request, which a token
 identifies, and finally for this member to apply the read index. It survives leader changes until it
 completes or is cancelled. Tokens increase monotonically.
+
+A read never joins a request in flight. A follower's request is its own confirmation, and proves
+nothing for a read that began after the request was sent.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from bitnexus.consensus.leadership import MAX_READ_ROUNDS
 from bitnexus.consensus.ready import NEVER_US
 
 if TYPE_CHECKING:
@@ -56,9 +60,10 @@ class ReadBarriers:
         return bool(self._waiting)
 
     @property
-    def is_asking(self) -> bool:
-        """True if a request is in flight. New reads then wait for its result or its timeout."""
-        return bool(self._asked)
+    def is_saturated(self) -> bool:
+        """True if so many requests are in flight that new reads wait for a result or a timeout."""
+        oldest = next(iter(self._asked.values()), None)
+        return oldest is not None and self._token - oldest.token + 1 >= MAX_READ_ROUNDS
 
     @property
     def due_us(self) -> int:
@@ -89,17 +94,13 @@ class ReadBarriers:
         behind = self._behind.get(number)
         return None if behind is None else behind.read_index
 
-    def next_token(self, now_us: int, *, is_leader: bool = False) -> int | None:
+    def next_token(self, now_us: int) -> int | None:
         """Return the token for a new ReadIndex request, or None if no request is due.
 
-        While a follower's request is in flight, new reads wait for its result or its timeout. The
-        next request then covers all of them. A leader's Raft queues requests itself, and starts the
-        next round as soon as a round ends. That round then overlaps with writing the responses.
+        A few requests may overlap, so that a read rarely waits for an earlier one. Under load, new
+        reads wait for a result or a timeout, and the next request then covers all of them.
         """
-        may_overlap = is_leader and self._waiting
-        if self._asked and not may_overlap and now_us - self._asked_us < self._timeout_us:
-            return None
-        if not self._waiting and not self._asked:
+        if now_us < self.due_us and (not self._waiting or self.is_saturated):
             return None
         self._token += 1
         for number, on_applied in self._waiting.items():

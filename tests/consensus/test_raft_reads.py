@@ -6,8 +6,10 @@ A confirmed read index includes every block that was committed before the read w
 
 import pytest
 
-from bitnexus.cluster.simulation.walks.chains import transaction
-from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US
+from bitnexus.cluster.simulation.walks.chains import member_id, transaction
+from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US, Delays
+from bitnexus.consensus.leadership import MAX_READ_ROUNDS
+from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.consensus.messages import (
     AppendReply,
     Heartbeat,
@@ -17,7 +19,20 @@ from bitnexus.consensus.messages import (
     VoteReply,
 )
 from bitnexus.consensus.ready import Role
-from tests.consensus.raft_network import Network, led_network
+from tests.consensus.raft_network import Network, cut_off, led_network
+
+
+class DistantMember(Delays):
+    ONE_WAY_US = 20 * MILLISECOND_US
+
+    def __init__(self, name):
+        super().__init__()
+        self.name = name
+
+    def delays_us(self, source, target, /):
+        if self.name in {source, target}:
+            return [self.ONE_WAY_US]
+        return super().delays_us(source, target)
 
 
 def echo(network, name, *, contact_round):
@@ -26,6 +41,20 @@ def echo(network, name, *, contact_round):
         1, contact_round, last_index=1, saved_index=1, is_disk_full=False, wall_us=0
     )
     network.step("a", name, reply)
+
+
+def asked(network):
+    """The members to which a heartbeat is in flight."""
+    return {envelope.target for envelope in network.bag if isinstance(envelope.message, Heartbeat)}
+
+
+def timed_read(network, name, token):
+    """Returns the virtual time that a read takes."""
+    began_us = network.now_us
+    network.advance(name)
+    network.read(name, token)
+    assert network.run(SECOND_US, lambda: network.hosts[name].reads.get(token) is not None)
+    return network.now_us - began_us
 
 
 def test_read_at_the_leader_takes_one_round():
@@ -137,17 +166,15 @@ def test_new_leaders_read_includes_its_predecessors_commits():
 
 
 def test_reads_that_wait_share_a_round():
-    """Reads that arrive during a round are confirmed together by the next round."""
+    """Reads that arrive while the most rounds are in flight are confirmed by one further round."""
     network = led_network()
     for token in range(1, 11):
         network.read("a", token)
-    assert len(network.sent("a", "b", Heartbeat)) == 1
+    assert MAX_READ_ROUNDS == network.deliver("a", kind=Heartbeat)
+    network.deliver(kind=HeartbeatReply)
+    assert 1 == len(network.sent("a", kind=Heartbeat))
     network.settle()
     assert dict.fromkeys(range(1, 11), 1) == network.hosts["a"].reads
-    rounds = [
-        line for line in network.trace if "a → b  Heartbeat term=1 commit_index=1 round=" in line
-    ]
-    assert len([line for line in rounds if line.startswith(f"{network.now_us / 1000:9.3f}")]) == 2
 
 
 def test_read_index_is_that_of_the_round_s_beginning():
@@ -291,3 +318,189 @@ def test_request_waits_for_the_term():
     assert network.sent("b") == []
     network.finish_save("b")
     assert len(network.sent("b", "a", ReadRequest)) == 1
+
+
+# Overlapping rounds
+
+
+def test_echo_confirms_no_later_round_in_flight():
+    network = led_network()
+    network.read("a", 1)
+    network.read("a", 2)
+    assert [3, 4] == [heartbeat.round for heartbeat in network.sent("a", kind=Heartbeat)]
+    echo(network, "b", contact_round=3)
+    echo(network, "b", contact_round=3)
+    assert {1: 1} == network.hosts["a"].reads
+
+
+def test_echo_confirms_all_earlier_rounds_with_their_own_indexes():
+    network = led_network()
+    network.read("a", 1)
+    network.drop("a")
+    network.propose("a", transaction(1))
+    network.settle()
+    network.read("a", 2)
+    network.settle()
+    assert {1: 1, 2: 2} == network.hosts["a"].reads
+
+
+def test_all_rounds_in_flight_are_lost_with_the_leadership():
+    network = led_network()
+    for token in range(1, 6):
+        network.read("a", token)
+    network.step("a", "c", Heartbeat(2, commit_index=0, round=1, fetch_through=0))
+    assert dict.fromkeys(range(1, 6)) == network.hosts["a"].reads
+
+
+# Rounds to a majority
+
+
+@pytest.mark.parametrize(("size", "followers"), [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2), (7, 3)])
+def test_round_asks_only_a_majority(size, followers):
+    network = led_network(size)
+    network.read("a", 1)
+    assert followers == len(asked(network))
+    network.settle()
+    assert {1: 1} == network.hosts["a"].reads
+
+
+@pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.parametrize("reads", [1, 10])
+def test_silent_follower_delays_reads_once_by_a_few_round_trips(size, reads):
+    network = led_network(size)
+    round_trip_us = timed_read(network, "a", 1)
+    for token in range(2, 1 + reads):
+        network.read("a", token)
+    network.read("a", 100)
+    cut_off(network, min(asked(network)))
+    assert timed_read(network, "a", 101) <= 5 * round_trip_us
+    assert None not in network.hosts["a"].reads.values()
+    for token in range(102, 300):
+        assert timed_read(network, "a", token) <= round_trip_us
+
+
+def test_round_asks_the_nearest_follower():
+    network = led_network(delays=DistantMember("b"))
+    network.run(SECOND_US)
+    for token in range(1, 300):
+        assert timed_read(network, "a", token) < DistantMember.ONE_WAY_US
+
+
+def test_follower_that_is_not_asked_still_learns_a_commit_at_once():
+    network = led_network()
+    network.read("c", 1)
+    network.settle()
+    network.propose("a", transaction(1))
+    network.deliver("a")
+    network.finish_saves()
+    with network.event("a") as raft:
+        for name in "bc":
+            raft.step(member_id(name), *network.sent(name, "a", AppendReply))
+        raft.read(1)
+    assert [Heartbeat(1, 2, round=0, fetch_through=0)] == network.sent("a", "c", Heartbeat)
+
+
+def test_round_in_flight_needs_the_majority_of_a_new_membership():
+    network = led_network()
+    network.join("d")
+    network.change("a", ChangeKind.ADD, "d")
+    network.settle()
+    network.read("a", 1)
+    network.change("a", ChangeKind.PROMOTE, "d")
+    network.settle()
+    assert {} == network.hosts["a"].reads
+    assert network.run(10 * MILLISECOND_US, lambda: network.hosts["a"].reads == {1: 2})
+
+
+# A request as its own confirmation
+
+
+@pytest.mark.parametrize(("size", "is_enough"), [(2, True), (3, True), (4, False), (5, False)])
+def test_request_confirms_itself_only_if_it_makes_a_majority(size, is_enough):
+    network = led_network(size)
+    network.read("b", 1)
+    network.deliver("b", "a")
+    assert is_enough == bool(network.sent("a", "b", ReadReply))
+    assert is_enough != bool(asked(network))
+    network.settle()
+    assert {1: 1} == network.hosts["b"].reads
+
+
+def test_request_of_a_learner_needs_a_round():
+    network = led_network()
+    network.join("d")
+    network.change("a", ChangeKind.ADD, "d")
+    network.settle()
+    network.read("d", 1)
+    network.settle("ad")
+    assert {} == network.hosts["d"].reads
+    network.settle()
+    assert {1: 2} == network.hosts["d"].reads
+
+
+def test_request_to_a_leader_that_is_being_removed_needs_a_round():
+    network = led_network()
+    network.change("a", ChangeKind.REMOVE, "a")
+    network.read("b", 1)
+    network.deliver("b", "a")
+    assert [] == network.sent("a", "b", ReadReply)
+    assert {"b", "c"} == asked(network)
+
+
+def test_request_waits_for_a_commit_in_the_leader_s_term():
+    network = Network(3)
+    network.stand("a")
+    network.step("a", "b", VoteReply(1, granted=True, wall_us=0))
+    network.step("a", "b", ReadRequest(1, token=7))
+    assert [] == network.sent("a", "b", ReadReply)
+
+
+def test_late_request_confirms_no_other_read():
+    """`b` sends a request, and elects `c`. Copies of the request then reach the old leader."""
+    network = led_network()
+    network.read("b", 1)
+    (request,) = network.sent("b", "a", ReadRequest)
+    network.drop("b")
+    network.elect("c", "bc")
+    network.drop(target="a")
+    network.read("a", 1)
+    network.read("b", 2)
+    network.drop("b")
+    for _ in range(2):
+        network.step("a", "b", request)
+    assert 2 == network.deliver("a", "b", ReadReply)
+    assert {} == network.hosts["a"].reads
+    assert {1: None} == network.hosts["b"].reads
+
+
+def test_request_of_an_older_term_confirms_nothing():
+    network = led_network()
+    network.elect("b")
+    network.step("b", "c", ReadRequest(1, token=7))
+    assert [] == network.sent("b", "c")
+
+
+def test_transfer_target_sends_no_request_of_the_old_term():
+    network = led_network()
+    with network.event("a") as raft:
+        raft.transfer_leadership(member_id("b"))
+    network.deliver("a", "b")
+    network.read("b", 1)
+    network.finish_saves()
+    assert [] == network.sent("b", kind=ReadRequest)
+    assert {1: None} == network.hosts["b"].reads
+
+
+def test_reordered_replies_confirm_each_read_once():
+    network = led_network()
+    network.read("b", 1)
+    network.deliver("b", "a")
+    (first,) = [envelope for envelope in network.bag if isinstance(envelope.message, ReadReply)]
+    network.bag.remove(first)
+    network.propose("a", transaction(1))
+    network.settle()
+    network.read("b", 2)
+    network.settle()
+    network.read("b", 3)
+    network.step("b", "a", first.message)
+    assert {1: 2, 2: 2} == network.hosts["b"].reads

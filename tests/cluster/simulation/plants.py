@@ -248,11 +248,8 @@ def confirms_alone(right):
     """A read is confirmed without any response from a follower."""
 
     def confirm(self):
-        reads = self._read_round
-        if reads is not None:
-            for progress in self.followers.values():
-                progress.echoed_round = max(progress.echoed_round, reads.round)
-        return right(self)
+        with mock.patch.object(self, "_confirms_itself", return_value=True):
+            return right(self)
 
     return confirm
 
@@ -260,19 +257,21 @@ def confirms_alone(right):
 def reads_before_own_commit(right):
     """A new leader serves reads before it has committed a block of its own term."""
 
-    def start(self):
-        log = self._log
-        with mock.patch.object(log, "term_at", return_value=self._term):
-            return right(self)
+    def messages(self, now_us):
+        self._has_committed_in_term = lambda: True
+        try:
+            return right(self, now_us)
+        finally:
+            del self._has_committed_in_term
 
-    return start
+    return messages
 
 
 def reads_by_lease(right):
     """Contact within the last election timeout is treated as proof of leadership."""
 
     def confirm(self):
-        if self._read_round is not None:
+        if self._waiting:
             latest_us = max(progress.last_contact_us for progress in self.followers.values())
             if self.in_contact(now_us=latest_us, within_us=self._config.election_max_us):
                 return confirms_alone(right)(self)

@@ -17,8 +17,16 @@ from tests.cluster.simulation.author_defects import AUTHOR_DEFECTS
 from tests.cluster.simulation.defects import DEFECTS, pinned
 from tests.cluster.simulation.membership_defects import MEMBERSHIP_DEFECTS
 from tests.cluster.simulation.payment_defects import PAYMENT_DEFECTS
+from tests.cluster.simulation.read_defects import READ_DEFECTS
 
-ALL = [*DEFECTS, *MEMBERSHIP_DEFECTS, *ACCOUNT_DEFECTS, *PAYMENT_DEFECTS, *AUTHOR_DEFECTS]
+ALL = [
+    *DEFECTS,
+    *MEMBERSHIP_DEFECTS,
+    *ACCOUNT_DEFECTS,
+    *PAYMENT_DEFECTS,
+    *AUTHOR_DEFECTS,
+    *READ_DEFECTS,
+]
 SAMPLE = {defect.found_by: defect for defect in ALL}.values()
 
 

@@ -76,6 +76,15 @@ def test_leader_without_a_stall_budget_is_replaced_like_a_paused_leader(seed):
     assert failover_us(world, leader, RaftConfig().stall_us + FAILOVER_US)
 
 
+def test_a_stall_after_a_read_repeats_the_heartbeats_of_all_followers():
+    world, leader = led_world(0)
+    world.clients.probe([leader])
+    world.queue.run_until(world.queue.now_us + 5_000)
+    leader.stall(3 * SECOND_US)
+    world.queue.run_until(world.queue.now_us + 2 * SECOND_US)
+    assert {leader.member} == {machine.running.raft.leader for machine in world.machines}
+
+
 def test_a_leader_that_runs_repeats_nothing():
     world, leader = led_world(0)
     for _ in range(300):

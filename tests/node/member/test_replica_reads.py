@@ -1,5 +1,6 @@
 """A replica's linearizable reads: confirmation by a majority, local application, and expiry."""
 
+from bitnexus.consensus.leadership import MAX_READ_ROUNDS
 from bitnexus.consensus.messages import Heartbeat
 from bitnexus.node.member.reads import ReadBarriers
 from tests.node.replica_network import ids, transaction
@@ -51,7 +52,26 @@ def test_a_leader_starts_the_next_round_when_it_confirms_a_read(network, leader)
     leader.read(second.append)
     envelopes = leader.pump().envelopes
     assert (len(first), second) == (1, []), "a round confirms no read that began after it"
-    assert [Heartbeat, Heartbeat] == [type(envelope.message) for envelope in envelopes]
+    assert [Heartbeat] == [type(envelope.message) for envelope in envelopes]
+
+
+def test_a_few_requests_overlap_and_further_reads_share_the_next():
+    barriers = ReadBarriers(timeout_us=100)
+    answers, tokens = [], []
+    for _ in range(MAX_READ_ROUNDS + 5):
+        barriers.add(answers.append)
+        tokens.append(barriers.next_token(0))
+    assert [1, 2, 3, None, None, None, None, None] == tokens
+    barriers.confirm(1, 7)
+    assert 4 == barriers.next_token(0)
+    barriers.confirm(3, 8)
+    barriers.release(9)
+    assert [7, 8, 8] == answers
+    assert barriers.next_token(99) is None
+    assert 5 == barriers.next_token(100)
+    barriers.confirm(4, 9)
+    barriers.release(9)
+    assert [7, 8, 8, 9, 9, 9, 9, 9] == answers
 
 
 def test_late_replies_confirm_their_reads():
@@ -62,7 +82,6 @@ def test_late_replies_confirm_their_reads():
     first = barriers.next_token(0)
     assert first is not None
     barriers.add(answers.append)
-    assert barriers.next_token(50) is None
     second = barriers.next_token(150)
     assert second is not None
     barriers.confirm(first, 7)
