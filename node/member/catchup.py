@@ -189,6 +189,11 @@ class CatchUp:
         for first in [first for first, asked in self._asked.items() if asked.target == member]:
             del self._asked[first]
 
+    def cancel(self) -> None:
+        """Drop all requests and received ranges."""
+        self._asked.clear()
+        self._arrived.clear()
+
     def take(self, commit_index: int, max_bytes: int) -> FetchedRange | None:
         """Return the received blocks that follow `commit_index`, up to about `max_bytes`."""
         fetched = self._arrived.pop(commit_index + 1, None)

@@ -116,7 +116,9 @@ class BlockFetcher:
         has_room = (
             log.last_index - log.saved_index < MAX_UNSAVED_BLOCKS and not self._raft.is_disk_full
         )
-        if has_room and self._raft.leadership is None:
+        if self._raft.leadership is not None:
+            catch_up.cancel()  # a leader has every committed block
+        elif has_room:
             self._ask(now_us)
         return fetched is not None
 

@@ -174,6 +174,18 @@ def test_an_alarmed_member_fetches_nothing(network):
     assert [] == silent.take_envelopes()
 
 
+def test_a_leader_keeps_no_fetch_of_its_time_as_a_follower(network):
+    """Nothing else would free the received ranges until it steps down."""
+    leader = network.leader.raft
+    fetching = BlockFetcher(leader, {}, 0)
+    catch_up, commit_index = fetching._catch_up, leader.log.commit_index
+    catch_up.target_index = commit_index
+    assert catch_up.requests(now_us=0, commit_index=0, leader=None, peers={KEY})
+    assert not fetching.is_idle
+    fetching.step(0)
+    assert fetching.is_idle
+
+
 def test_response_is_processed_in_slices():
     """Verification must not block the loop, and all blocks arrive in order from one source."""
     catch_up = CatchUp(election_max_us=600_000, random=Random(1))
