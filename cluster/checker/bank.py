@@ -6,6 +6,9 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from dataclasses import asdict
+from decimal import Decimal, localcontext
+from fractions import Fraction
 from hashlib import sha256
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -20,13 +23,13 @@ from bitnexus.cluster.checker.check import CommitObservation, Write, known_index
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
-    from fractions import Fraction
 
     from bitnexus.cluster.checker.bank_decoding import Recorded
-    from bitnexus.cluster.checker.bank_model import Effect
+    from bitnexus.cluster.checker.bank_model import Account, Effect
     from bitnexus.cluster.checker.check import Id, Operation, Tally
 
 _SIGNED_TAG: Final = b"bitnexus-transaction/1\n"
+_SHOWN_DIGITS: Final = 60
 
 
 class Balance(NamedTuple):
@@ -161,12 +164,18 @@ class Replay:
         detail = f"{where} is {verdict}, but the model gives {sorted(reasons) or ACCEPTED}"
         if self._check(BankRule.MODEL, detail, verdict in (reasons or {ACCEPTED})):
             is_lock = request.action == "lock_period" and not reasons
-            recorded = decision.accounts, decision.statuses, decision.itemized, decision.locks
-            expected = effect.accounts, _statuses(request, effect), effect.itemized
             locks = [request.date] if is_lock else []
-            if recorded != (*expected, locks):
-                detail = f"{where} has the results {recorded}, but the model gives {expected}"
-            self._check(BankRule.MODEL, detail, recorded == (*expected, locks))
+            differences = [
+                account_difference(name, decision.accounts.get(name), effect.accounts.get(name))
+                for name in decision.accounts | effect.accounts
+            ]
+            differences += [
+                _difference("the transfer states", decision.statuses, _statuses(request, effect)),
+                _difference("the itemized amounts", decision.itemized, effect.itemized),
+                _difference("the period locks", decision.locks, locks),
+            ]
+            detail = f"{where} has {'; '.join(filter(None, differences))}"
+            self._check(BankRule.MODEL, detail, not any(differences))
         for name, account in effect.accounts.items():
             balance = Balance(account.version, account.balance, account.held)
             self._versions.setdefault(name, []).append((index, balance))
@@ -176,6 +185,30 @@ class Replay:
         if not holds:
             self._tally.breach(rule, detail, *shows)
         return holds
+
+
+def account_difference(name: str, found: Account | None, expected: Account | None) -> str:
+    """Describe how an account differs from the model. Return an empty string if it does not."""
+    if found is None or expected is None or found == expected:
+        return _difference(f"the account {name!r} as", found, expected)
+    return "; ".join(
+        _difference(f"the {field} of {name!r} as", value, getattr(expected, field))
+        for field, value in asdict(found).items()
+        if getattr(found, field) != getattr(expected, field)
+    )
+
+
+def _difference(what: str, found: object, expected: object) -> str:
+    if found == expected:
+        return ""
+    return f"{what} {_shown(found)}, but the model gives {_shown(expected)}"
+
+
+def _shown(value: object) -> str:
+    if isinstance(value, Fraction):
+        with localcontext(prec=_SHOWN_DIGITS):
+            return f"{Decimal(value.numerator) / value.denominator:f}"
+    return str(value)
 
 
 def _statuses(request: Request, effect: Effect) -> list[Status]:

@@ -1,19 +1,26 @@
 """The network and the limits that stay the same for a whole run, as a seed draws them.
 
-Faults end, but a distant site or a slow link does not. Small limits let a few simulated requests
-reach the code that real nodes run only under load.
+Faults end, but a distant site, a slow link or a reduced limit does not.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import ceil, inf
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.cluster.simulation.limits import (
+    BOOK_LIMITS,
+    CACHE_LIMITS,
+    OTHER_LIMITS,
+    SIGNATURE_LIMITS,
+    draw_limits,
+)
 from bitnexus.consensus.leadership import MAX_APPEND_BYTES
 from bitnexus.node.member.mempool import QueueLimits
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
     from random import Random
 
 MAX_ROUND_TRIP_US: Final = 200_000
@@ -27,6 +34,11 @@ APPEND_BYTES: Final = (MAX_APPEND_BYTES, MAX_APPEND_BYTES, 2_000, 1)
 SMALL_BLOCKS: Final = QueueLimits(transactions=16, block_transactions=2)
 SMALL_BLOCKS_FOR_GROUPS: Final = QueueLimits(transactions=16, block_transactions=6)
 """A group must fit into one block."""
+SMALL_QUEUE: Final = QueueLimits(transactions=3, size_bytes=2_000)
+SHORT_OF_BYTES: Final = QueueLimits(size_bytes=2_400)
+"""A queue that often has space for a payment, but not for the deposit that precedes it."""
+OTHER_SHARES: Final = (0.0, 0.3, 1.0)
+"""The choices for the share of `OTHER_LIMITS` that a seed may reduce."""
 SLACK_ROUND_TRIPS: Final = 100
 SLACK_BYTES: Final = 1 << 20
 
@@ -40,8 +52,10 @@ class Conditions:
     bytes_per_s: float = inf
     """The bandwidth of each connection."""
     max_append_bytes: int = MAX_APPEND_BYTES
-    small_blocks: QueueLimits | None = None
-    """If set, these limits replace the limits of the queue."""
+    queue: QueueLimits = field(default_factory=QueueLimits)
+    limits: Mapping[str, int] = field(default_factory=dict)
+    """The reduced constants of the production code, by name."""
+    is_index_lagging: bool = False
     adds_read_replicas: bool = False
     """True if new members start as read replicas, which the administrator must promote."""
 
@@ -66,21 +80,44 @@ class Conditions:
             facts.append("one block per append")
         elif self.max_append_bytes != MAX_APPEND_BYTES:
             facts.append(f"{self.max_append_bytes:,} bytes per append")
-        if self.small_blocks is not None:
-            facts.append(f"{self.small_blocks.block_transactions} transactions per block")
-            facts.append(f"{self.small_blocks.transactions} transactions per queue")
+        if self.queue.block_transactions != QueueLimits().block_transactions:
+            facts.append(f"{self.queue.block_transactions} transactions per block")
+        if self.queue != QueueLimits():
+            size = f"{self.queue.transactions:,} transactions or {self.queue.size_bytes:,} bytes"
+            facts.append(f"{size} per queue")
+        facts += [f"{name} = {value:,}" for name, value in self.limits.items()]
+        if self.is_index_lagging:
+            facts.append("a lagging index")
         if self.adds_read_replicas:
             facts.append("new members start as read replicas")
         return ", ".join(facts) or "default"
 
 
-def draw_conditions(random: Random, *, has_groups: bool) -> Conditions:
+def draw_conditions(
+    stream: Callable[[str], Random], workload: str, *, varies_all: bool
+) -> Conditions:
+    """Draw the queue and the limits of the books, and with `varies_all` everything else too."""
+    queues = [QueueLimits(), QueueLimits(), SMALL_QUEUE]
+    if workload != "records":
+        queues.append(SHORT_OF_BYTES)
+    queue = stream("world").choice(queues)
+    random = stream("books")
+    limits = draw_limits(BOOK_LIMITS, random) | draw_limits(SIGNATURE_LIMITS, stream("slices"))
+    is_index_lagging = workload != "records" and not random.randrange(3)
+    if not varies_all:
+        return Conditions(queue=queue, limits=limits, is_index_lagging=is_index_lagging)
+    share = random.choice(OTHER_SHARES)
+    others = {names: values for names, values in OTHER_LIMITS.items() if random.random() < share}
+    limits |= draw_limits(CACHE_LIMITS | others, random)
+    random = stream("conditions")
     distant_us = int(MAX_ROUND_TRIP_US / ROUND_TRIP_SPAN ** random.random())
-    small_blocks = SMALL_BLOCKS_FOR_GROUPS if has_groups else SMALL_BLOCKS
+    small_blocks = SMALL_BLOCKS_FOR_GROUPS if workload in {"payments", "mixed"} else SMALL_BLOCKS
     return Conditions(
         round_trip_us=distant_us if random.random() < DISTANT else 0,
         bytes_per_s=random.choice(BYTES_PER_S),
         max_append_bytes=random.choice(APPEND_BYTES),
-        small_blocks=random.choice((None, None, None, small_blocks)),
+        queue=random.choice((queue, queue, queue, small_blocks)),
+        limits=limits,
+        is_index_lagging=is_index_lagging and "RECENT_TRANSACTIONS" not in limits,
         adds_read_replicas=not random.randrange(3),
     )

@@ -65,6 +65,8 @@ class DiskReads:
         self._watch, self._trace = watch, trace
         self._random = random
         self._later = later
+        self.servings = 0
+        """The number of reads for peers that are in progress."""
 
     def start(self) -> None:
         """Start scrubbing the chain from genesis, until the machine crashes.
@@ -72,6 +74,7 @@ class DiskReads:
         An intact chain gets a single pass, because further passes would repeat the same checks on
         the same bytes. `finish_scrubbing` completes that pass.
         """
+        self.servings = 0
         chain = self._machine.chain
         self._scrubber = scrubber = Scrubber(
             chain,
@@ -105,6 +108,7 @@ class DiskReads:
         for recorded in effects.recorded:
             self._start(partial(self._read_recorded, recorded))
         for serving in effects.servings:
+            self.servings += 1
             self._start(partial(self._serve, serving))
         for repair in effects.repairs:
             if isinstance(repair, Reread):
@@ -122,6 +126,7 @@ class DiskReads:
 
     def _serve(self, serving: ServeRequest) -> None:
         machine = self._machine
+        self.servings -= 1
         machine.running.fetching.served(serving.target)
         reply = serve(machine.chain, serving, on_damage=self.damaged)
         self._watch.serves(machine, reply)

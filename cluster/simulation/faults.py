@@ -41,6 +41,7 @@ class SimulatedFault(StrEnum):
     DUPLICATE = "duplicate"
     REPLAY = "replay"
     FORGERY = "forged block"
+    INVALID_FORWARD = "invalid forward"
     SHORT_APPEND = "shortened append"
     OLD_MESSAGES = "old messages after a restart"
 
@@ -137,7 +138,7 @@ _IN_EVERY_SUBSET: Final = _PROGRESS | {
     SimulatedFault.LOST_ANSWER: 0.02,
 }
 _FAMILIES: Final = (
-    _NETWORK,
+    _NETWORK | {SimulatedFault.INVALID_FORWARD: 0.1},
     _CRASHES,
     _DISK,
     _MEMBERSHIP,
@@ -220,19 +221,14 @@ class Scenario:
     """True if the chain switches to the workload's format before the random faults start."""
     abandons_writes: bool = False
     """True if clients time out early and retry only at the end, so truncated writes stay lost."""
-    varies_caches: bool = False
-    """True if each start of a node draws the sizes of its block cache and its transfer cache."""
     varies_requests: bool = False
-    """True if clients also send one id concurrently, and pay with a `VariedTeller`."""
+    """True if clients also contest ids, use a `VariedTeller`, and may continue after healing."""
     varies_conditions: bool = False
-    """True if the seed draws the `conditions`."""
+    """True if the seed draws all `conditions`, and not only a few limits."""
 
     @cached_property
     def conditions(self) -> Conditions:
-        if not self.varies_conditions:
-            return Conditions()
-        has_groups = self.workload in {"payments", "mixed"}
-        return draw_conditions(self.stream("conditions"), has_groups=has_groups)
+        return draw_conditions(self.stream, self.workload, varies_all=self.varies_conditions)
 
     @property
     def warm_up_s(self) -> float:

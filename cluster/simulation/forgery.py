@@ -1,4 +1,4 @@
-"""Alters the blocks in a member's messages: forges invalid blocks, and shortens appends.
+"""Alters a member's messages: forges invalid blocks and requests, and shortens appends.
 
 Raft does not tolerate Byzantine nodes, but a block corrupted by faulty memory must not spread. Each
 kind of forgery violates one rule of `consensus.block.verify_block`.
@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING
 import msgspec
 from nacl.signing import SigningKey
 
+from bitnexus.consensus.accounts.operations import decode_operation
 from bitnexus.consensus.block import Block, assemble_block, block_from_parts
-from bitnexus.consensus.messages import Append, BlocksReply, decode_message, encode_message
+from bitnexus.consensus.decisions import OPERATION_MARK
+from bitnexus.consensus.messages import Append, BlocksReply, Forward, decode_message, encode_message
 
 if TYPE_CHECKING:
     from random import Random
@@ -50,7 +52,20 @@ def forge_blocks(raw: bytes, key: SigningKey, random: Random) -> bytes | None:
     return encode_message(msgspec.structs.replace(message, blocks=blocks))
 
 
-def shorten_append(raw: bytes, random: Random) -> bytes | None:
+def spoil_forward(raw: bytes, _key: SigningKey, random: Random) -> bytes | None:
+    """Return a forward with invalid authors or an invalid last request, or None for other types."""
+    message = decode_message(raw)
+    if not isinstance(message, Forward) or not message.transactions:
+        return None
+    *kept, last = message.transactions
+    spoiled = [last[:-1], last[:8]]
+    if last.startswith(OPERATION_MARK) and decode_operation(last).signatures:
+        spoiled.append(last[:-1] + bytes([last[-1] ^ 1]))
+    changes = [{"authors": ("?",)}, *({"transactions": (*kept, request)} for request in spoiled)]
+    return encode_message(msgspec.structs.replace(message, **random.choice(changes)))
+
+
+def shorten_append(raw: bytes, _key: SigningKey, random: Random) -> bytes | None:
     """Return an append without its last blocks, or None for a message that has none to remove.
 
     A leader sends such appends and empty probes at size limits that simulated blocks never reach.

@@ -140,7 +140,7 @@ class Machine:
         self._output: _Output | None = None
         self._has_other_input = True
         """True if anything but responses and saves has arrived since the last pump."""
-        self.reads = DiskReads(self, world.watch, world.trace, random, later=self._later)
+        self.reads = DiskReads(self, world.watch, world.trace, random, later=self.later)
         self._create_disk()
 
     # Lifecycle
@@ -218,6 +218,7 @@ class Machine:
             limits=self._world.limits,
             seeds=self.seeds,
             seeds_index=self.seeds_index,
+            decoding=lambda: self.number,  # an estimate, so any value must be safe
         )
         self._world.booted(self)
         block_transactions = self._world.limits.block_transactions
@@ -304,7 +305,7 @@ class Machine:
             self._world.trace.coverage["heartbeats repeated"] += 1
             self._world.watch.leaves(self, target, message)
             self.transmit(target, channel, message)
-        self._later(self.clock.wait_us(self.now_us() + wait_us), self._repeat_heartbeats)
+        self.later(self.clock.wait_us(self.now_us() + wait_us), self._repeat_heartbeats)
 
     def _suspend_loop(self, duration_us: int) -> None:
         self.paused_until_us = max(self.paused_until_us, self._queue.now_us + duration_us)
@@ -398,7 +399,7 @@ class Machine:
         self._has_other_input = True
         if not self.driver.flushed(applied_index):
             delay_us = self._random.randrange(1, 10 * TURN_US)  # long, so that reads interleave
-            self._later(delay_us, partial(self._indexed, self.life, applied_index))
+            self.later(delay_us, partial(self._indexed, self.life, applied_index))
 
     # The driver's host
 
@@ -471,7 +472,8 @@ class Machine:
         if is_callback and output.effects is None:
             return
         if output.effects is not None:
-            self._has_other_input = output.effects.more
+            has_queued = bool(self.driver.submissions._waiting)  # noqa: SLF001 - see `hand_over`
+            self._has_other_input = output.effects.more or has_queued
             if may_skip_pump and not _has_sealed_expiry(log, last_index):
                 self._world.watch.does_nothing(self, output.effects, applied_index)
         if log.applied_index > applied_index and self._crashes_at(Boundary.APPLIED):
@@ -519,7 +521,7 @@ class Machine:
         for peer in sorted(self.peers.keys() - known):
             self._world.admitted(self, peer)
 
-    def _later(self, delay_us: int, action: Callable[[], object]) -> None:
+    def later(self, delay_us: int, action: Callable[[], object]) -> None:
         """Run `action` after a delay, unless the machine crashes first."""
         self._queue.after(delay_us, partial(self._unless_dead, self.life, action))
 
@@ -538,14 +540,14 @@ class Machine:
             self.crash_at is Boundary.CATCHING_UP and save.blocks
         ):
             delay_us = self._random.randrange(max(1, durable_us - self._queue.now_us))
-            self._later(delay_us, partial(self._crashes_at, self.crash_at))
+            self.later(delay_us, partial(self._crashes_at, self.crash_at))
 
     def _durable(self, save: Save) -> None:
         """Report a finished save to the event loop. The disk finishes it even during a pause."""
         self._world.watch.saved(self, save)
         if not self._crashes_at(Boundary.SAVE_UNREPORTED):
             report = partial(self.when_awake, partial(self._saved, save))
-            self._later(self._random.randrange(SAVE_REPORT_US), report)
+            self.later(self._random.randrange(SAVE_REPORT_US), report)
 
     def _saved(self, save: Save) -> None:
         self._world.trace.event(self._queue.now_us, self.name, b"saved")
@@ -556,10 +558,10 @@ class Machine:
     def _refused(self, save: Save, error: NoSpaceError) -> None:
         self._world.trace.coverage["saves refused: NoSpaceError"] += 1
         report = partial(self.call, lambda machine: machine.running.refused(save, error))
-        self._later(self._random.randrange(SAVE_REPORT_US), report)
+        self.later(self._random.randrange(SAVE_REPORT_US), report)
 
     def _check_disk_space(self) -> None:
-        self._later(DISK_CHECK_US, self._check_disk_space)
+        self.later(DISK_CHECK_US, self._check_disk_space)
         self.call(lambda machine: machine.running.set_disk_status(machine.disk.probe_space()))
 
     def _crashes_at(self, boundary: Boundary) -> bool:

@@ -138,7 +138,6 @@ def from_seed(seed: int) -> Scenario:
         workload=size.workload,
         switches_first=random.random() < SWITCHES_FIRST,
         abandons_writes=bool(random.getrandbits(1)),
-        varies_caches=True,
         varies_requests=True,
         varies_conditions=True,
     )

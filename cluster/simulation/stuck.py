@@ -39,6 +39,8 @@ def describe_raft(
     if raft.fetch_through > log.commit_index:
         facts.append(f"must fetch through {raft.fetch_through}")
     if raft.leadership is not None:
+        if (transfer := raft.leadership.transfer) is not None:
+            facts.append(f"is transferring the leadership to {name_of(transfer.target)}")
         for member in log.roster.latest.members:
             if progress := raft.leadership.followers.get(member.public_key):
                 follower = name_of(member.public_key) or member.name

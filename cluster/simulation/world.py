@@ -2,8 +2,9 @@
 
 `simulate` injects faults for the scenario's duration, then heals everything and checks liveness:
 every node must serve a read and commit a write within five seconds, or later on a slow network, and
-all heads must converge. No request may stay pending, each former leader must be able to lead again,
-and every retry must have an outcome. Some runs add a long outage (`outages.py`). A violated
+all heads must converge. Every accepted request must finish, in some runs despite further traffic
+(`traffic.py`). Each former leader must be able to lead again, every retry must have an outcome, and
+no member may leak memory (`leaks.py`). Some runs add a long outage (`outages.py`). A violated
 invariant or an exception in the production code ends the run as a violation.
 """
 
@@ -26,8 +27,10 @@ from bitnexus.cluster.simulation.clients import Clients
 from bitnexus.cluster.simulation.deposed_leader import depose_healthy_leader
 from bitnexus.cluster.simulation.events import WALL_US, EventQueue
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, REACHES_MEMBERS, SimulatedFault
-from bitnexus.cluster.simulation.forgery import forge_blocks, shorten_append
+from bitnexus.cluster.simulation.forgery import forge_blocks, shorten_append, spoil_forward
 from bitnexus.cluster.simulation.known_signatures import remember_signatures
+from bitnexus.cluster.simulation.leaks import check_counters, leftovers
+from bitnexus.cluster.simulation.limits import reduce_limits
 from bitnexus.cluster.simulation.machine import Machine
 from bitnexus.cluster.simulation.nemesis import Nemesis
 from bitnexus.cluster.simulation.network import Network
@@ -37,29 +40,28 @@ from bitnexus.cluster.simulation.record import Trace
 from bitnexus.cluster.simulation.rejoins import REJOIN_S
 from bitnexus.cluster.simulation.strikes import POLL_US, find_leader, request_transfer
 from bitnexus.cluster.simulation.stuck import describe_nodes
+from bitnexus.cluster.simulation.traffic import dense_traffic, sparse_traffic
 from bitnexus.cluster.simulation.watch import Watch
 from bitnexus.consensus.accounts.operations import PAYMENTS_FORMAT
 from bitnexus.consensus.block import transaction_id
-from bitnexus.consensus.log import WINDOW_BLOCKS
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
 from bitnexus.consensus.messages import Forward, decode_message
-from bitnexus.node.member.books import CACHED_ACCOUNTS, READ_US, WORK_PER_PUMP_US
-from bitnexus.node.member.effects import Load
 from bitnexus.node.member.expiries import SLICE_US, TIME_PER_WORK
 from bitnexus.node.member.mempool import QueueLimits
-from bitnexus.node.member.signature_checks import SIGNATURES_PER_SLICE
-from bitnexus.node.member.transfer_cache import GENERATION_BYTES
 from bitnexus.storage.errors import StorageError
 from bitnexus.storage.index.subjects import ACCOUNT
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from random import Random
 
     from bitnexus.cluster.simulation.faults import Scenario
     from bitnexus.cluster.simulation.members_watch import Watched
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.messages import MemberId
     from bitnexus.node.member.channel import Channel
+
+    Alter = Callable[[bytes, SigningKey, Random], bytes | None]
 
 WORKLOADS: Final = {
     "records": Clients,
@@ -73,6 +75,7 @@ HEAD_BYTES: Final = 2 * KEY_BYTES
 ADMITTED_US: Final = 50_000
 SETTLE_MEMBERS_S: Final = 20
 PROGRESS_S: Final = 5
+FIRST_POLL_US: Final = 2_000
 RETRY_GAP_US: Final = 5_000
 FLUSH_US: Final = 400_000
 LAGGING_FLUSH_US: Final = 4_000_000
@@ -82,14 +85,11 @@ SUPERVISED_S: Final = 0.3
 SETTLE_S: Final = 2
 SHORT_RUN_S: Final = 10
 """The longest run without the cycle collector. A long run would need twice the memory."""
-NAMED_IDS: Final = 3
+NAMED: Final = 3
 SPARES: Final = 2
 """The number of spare machines in addition to the initial members."""
-SMALL_QUEUE: Final = QueueLimits(transactions=3, size_bytes=2_000)
-SHORT_OF_BYTES: Final = QueueLimits(size_bytes=2_400)
-"""A queue that often has space for a payment, but not for the deposit that precedes it."""
-TRANSFER_CACHE_BYTES: Final = (GENERATION_BYTES, 8_000, 4_000, 2_000, 0)
-CACHED_BLOCKS: Final = (WINDOW_BLOCKS, 16, 4)
+SLOWING_LIMITS: Final = frozenset({"WORK_PER_PUMP_US", "DECISIONS_PER_BLOCK", "EXPIRIES_PER_BLOCK"})
+"""With these limits reduced, a backlog of operations can take a block for each operation."""
 FAILURES: Final = (
     AssertionError,
     ArithmeticError,
@@ -146,28 +146,22 @@ class World:
         """The number of the machine that has, or had, each key."""
         self.network = Network(scenario, self.queue, self.trace, deliver=self._deliver)
         self.watch = Watch(self.genesis, self.machines, self.queue, self.trace)
-        # Some seeds use a queue small enough for clients to fill.
-        has_accounts = scenario.workload != "records"
-        choices = (QueueLimits(), QueueLimits(), SMALL_QUEUE, *[SHORT_OF_BYTES] * has_accounts)
-        self.limits = scenario.conditions.small_blocks or scenario.stream("world").choice(choices)
+        self.limits = scenario.conditions.queue
+        self.reduced = scenario.conditions.limits
         self._is_after_outage = False
-        # Some seeds make reads of accounts miss the cache, exceed the budget or miss the index.
-        random = scenario.stream("books")
-        cached, work_us = (
-            random.choice((CACHED_ACCOUNTS, 4, 0)),
-            random.choice((WORK_PER_PUMP_US, 3 * READ_US, READ_US)),
-        )
-        self._books_limits, self._books_random = (cached, work_us), random
-        self._has_reduced_budget = has_accounts and work_us < WORK_PER_PUMP_US
-        self._flush_us = LAGGING_FLUSH_US if has_accounts and not random.randrange(3) else FLUSH_US
-        self._signatures_per_slice = scenario.stream("slices").choice((SIGNATURES_PER_SLICE, 4, 1))
+        has_accounts = scenario.workload != "records"
+        self._has_reduced_budget = has_accounts and not SLOWING_LIMITS.isdisjoint(self.reduced)
+        self._books_random = scenario.stream("damaged results")
+        self._flush_us = LAGGING_FLUSH_US if scenario.conditions.is_index_lagging else FLUSH_US
         sites = self._make_machines()
         self._old_messages = OldMessages(self)
-        self._shortenings = scenario.stream("shortenings")
-        self._forgeries = scenario.stream("forgeries")
         self.network.rewrites = {
-            SimulatedFault.SHORT_APPEND: self._shorten,
-            SimulatedFault.FORGERY: self._forge,
+            kind: partial(self._rewrite, alter, scenario.stream(purpose))
+            for kind, alter, purpose in (
+                (SimulatedFault.SHORT_APPEND, shorten_append, "shortenings"),
+                (SimulatedFault.FORGERY, forge_blocks, "forgeries"),
+                (SimulatedFault.INVALID_FORWARD, spoil_forward, "invalid forwards"),
+            )
         }
         self.clients = WORKLOADS[scenario.workload](self)
         self.nemesis = Nemesis(self, on_strike=self.clients.burst)
@@ -181,19 +175,19 @@ class World:
 
     def run(self) -> None:
         """Run the faults, heal, and check the history. Raise at the first violation."""
-        for machine in self.machines:
-            machine.start()
-        if self._has_administrator:
-            self.administrator.begin()
-        self._flush()
-        self.queue.run_until(self.scenario.end_us)
-        has_payments = self.watch.chain_format >= PAYMENTS_FORMAT
-        self.trace.coverage["payment rules in effect before healing"] += has_payments
-        self._heal()
-        self._check_history()
-        for machine in self._members():
-            self._await_responses(machine)
-            machine.reads.finish_scrubbing()
+        with reduce_limits(self.reduced):
+            for machine in self.machines:
+                machine.start()
+            if self._has_administrator:
+                self.administrator.begin()
+            self._flush()
+            self.queue.run_until(self.scenario.end_us)
+            has_payments = self.watch.chain_format >= PAYMENTS_FORMAT
+            self.trace.coverage["payment rules in effect before healing"] += has_payments
+            self._heal()
+            self._check_history()
+            for machine in self._members():
+                machine.reads.finish_scrubbing()
 
     def result(self, violation: str | None) -> Result:
         return Result(
@@ -263,17 +257,9 @@ class World:
             self.trace.coverage["messages to an address without a listener"] += 1
 
     def booted(self, machine: Machine) -> None:
-        """Apply this seed's limits to a new replica, and sometimes damage an account's result.
-
-        Random damage would rarely hit a block that is read for a decision.
-        """
+        """Sometimes damage an account's result, which random damage would rarely hit."""
         self._old_messages.booted(machine)
-        books, random = machine.running.books, self._books_random
-        books.applied.max_cached, books.work_per_pump_us = self._books_limits
-        books.signatures.per_slice = self._signatures_per_slice
-        if self.scenario.varies_caches:
-            books.applied.transfers.generation_bytes = random.choice(TRANSFER_CACHE_BYTES)
-            machine.running.raft.log.window_blocks = random.choice(CACHED_BLOCKS)
+        random = self._books_random
         is_healed = self.queue.now_us >= self.scenario.end_us
         if self.scenario.rates().get(SimulatedFault.CORRUPT_READ) and not is_healed:
             subject = ACCOUNT + random.choice(list(ACCOUNTS))
@@ -296,44 +282,55 @@ class World:
             self._old_messages.deliver_before(machine, source, raw)
             machine.receive(source, raw)
 
-    def _shorten(self, _source: int, framed: bytes) -> bytes | None:
-        shortened = shorten_append(framed[HEAD_BYTES:], self._shortenings)
-        return None if shortened is None else framed[:HEAD_BYTES] + shortened
-
-    def _forge(self, source: int, framed: bytes) -> bytes | None:
-        key = self.machines[source].key
-        forged = forge_blocks(framed[HEAD_BYTES:], key, self._forgeries)
-        return None if forged is None else framed[:HEAD_BYTES] + forged
+    def _rewrite(self, alter: Alter, random: Random, source: int, framed: bytes) -> bytes | None:
+        altered = alter(framed[HEAD_BYTES:], self.machines[source].key, random)
+        return None if altered is None else framed[:HEAD_BYTES] + altered
 
     def _flush(self) -> None:
-        """Let each machine's indexer write a batch, and schedule the next round."""
+        """Let each machine's indexer write a batch, check the counters, and repeat this later."""
         for machine in self.machines:
+            if machine.replica is not None:
+                check_counters(machine)
             machine.flush_index()
         self.queue.after(self._flush_us, self._flush)
 
     def _heal(self) -> None:
         """End all faults, and check that the cluster recovers completely."""
+        # A lost message is resent after a delay that can be as long as the faults have lasted.
+        resent_s = PROGRESS_S + 2 * self.queue.now_us // MICROS_PER_SECOND
+        # Traffic would hide a cluster that recovers only with a new write, so some runs have none.
+        has_traffic = self.scenario.varies_requests and self.scenario.stream("traffic").getrandbits(
+            1
+        )
         self.clients.stop()
-        self.nemesis.stop()
-        self.trace.event(self.queue.now_us, "heal")
-        self.trace.line(self.queue.now_us, "HEAL")
-        if self._has_administrator:
-            self._settle_members()
+        with sparse_traffic(self) if has_traffic else nullcontext():
+            healed_us = self.queue.now_us
+            self.nemesis.stop()
+            self.trace.event(self.queue.now_us, "heal")
+            self.trace.line(self.queue.now_us, "HEAL")
+            if self._has_administrator:
+                self._settle_members()
+            if has_traffic:
+                self._finish_requests(healed_us, resent_s, "starves")
         self._probe_members()
         if depose_healthy_leader(self):
             self._probe_members()
         self._settle_accounts()
-        # A lost message is resent after a delay that can be as long as the faults have lasted.
-        self._settle_requests(PROGRESS_S + 2 * self.queue.now_us // MICROS_PER_SECOND)
+        self._finish_requests(self.queue.now_us, resent_s)
+        if has_traffic:
+            with dense_traffic(self, self._members()):
+                self._finish_requests(self.queue.now_us, PROGRESS_S, "starves")
         for machine in [one for one in self._members() if one.number in self.watch.former_leaders]:
             self._lead_again(machine)
         self._retry_unresolved()
+        self._check_leaks()
         if maybe_run_outage(self, self._members()):
             self._is_after_outage = True
             self.network.sent_bytes.clear()
-            self._settle_requests(PROGRESS_S)
+            self._finish_requests(self.queue.now_us, PROGRESS_S)
             self._await(lambda: not self._damaged(), lambda: "blocks are still damaged")
             self._probe_members()
+            self._check_leaks()
 
     def _probe_members(self) -> None:
         """Check that every node serves reads and writes, and that all heads converge."""
@@ -391,12 +388,19 @@ class World:
         )
         watch.replay.check_expiries(due_us)
 
-    def _settle_requests(self, within_s: int) -> None:
-        """Check that the nodes finish every request that they have accepted, without a retry."""
-        written = {call.id for call in self.clients.history if isinstance(call, Write)}
-        ids = sorted(one for one in written if isinstance(one, bytes))
-        for machine in self._members():
-            self._await(partial(_is_idle, machine, ids), partial(_pending, machine, ids), within_s)
+    def _finish_requests(self, before_us: int, within_s: int, why: str = "has no response") -> None:
+        """Check that the members finish the requests accepted by then, without a client's retry."""
+
+        def unfinished() -> list[str]:
+            return [
+                f"{name} at {machine.name}"
+                for machine in self._members()
+                for name in self.clients.unfinished(machine, before_us)
+            ]
+
+        self._await(
+            lambda: not unfinished(), lambda: f"a request {why} ({_first(unfinished())})", within_s
+        )
 
     def _lead_again(self, machine: Machine) -> None:
         """Check that a former leader takes over, commits, and expires a new hold."""
@@ -425,8 +429,8 @@ class World:
                 self.queue.run_until(self.queue.now_us + RETRY_GAP_US)
 
         def failure() -> str:
-            ids = [transaction_id(offers[0][1]) for offers in clients.unresolved]
-            return f"a retry has no outcome ({_name_ids(ids)})"
+            ids = [transaction_id(offers[0][1]).hex()[:8] for offers in clients.unresolved]
+            return f"a retry has no outcome ({_first(ids)})"
 
         def has_fewer_than(count: int) -> bool:
             return len(clients.unresolved) < count
@@ -436,13 +440,16 @@ class World:
             count = len(clients.unresolved) if self._has_reduced_budget else 1
             self._await(partial(has_fewer_than, count), failure)
 
-    def _await_responses(self, machine: Machine) -> None:
-        """Check that a node responds to every request, even if its client has stopped waiting."""
-        unanswered = partial(self.clients.unanswered, machine)
-        self._await(
-            lambda: not unanswered(),
-            lambda: f"a request has no response from {machine.name} ({_name_ids(unanswered())})",
-        )
+    def _check_leaks(self) -> None:
+        """Check that all requests finish, and that each member then holds only its caches."""
+        self._finish_requests(self.queue.now_us, PROGRESS_S)
+        for machine in self._members():
+            self._await_no_leftovers(machine)
+
+    def _await_no_leftovers(self, machine: Machine) -> None:
+        left = partial(leftovers, machine, self.numbers)
+        self._await(lambda: not left(), lambda: f"{machine.name} leaks entries ({_first(left())})")
+        check_counters(machine)
 
     def _await(
         self, is_done: Callable[[], bool], failure: Callable[[], str], within_s: int = PROGRESS_S
@@ -453,7 +460,8 @@ class World:
             assert self.queue.now_us < began_us + limit_s * MICROS_PER_SECOND, self._stuck(
                 f"{failure()} after healing and waiting {limit_s} s"
             )
-            self.queue.run_until(self.queue.now_us + POLL_US)
+            poll_us = min(POLL_US, FIRST_POLL_US + (self.queue.now_us - began_us) // 4)
+            self.queue.run_until(self.queue.now_us + poll_us)
 
     def _settle_members(self) -> None:
         """Check that the membership converges to the administrator's desired membership."""
@@ -524,19 +532,9 @@ def _have_applied(members: list[Machine], index: int) -> bool:
     return all(machine.running.raft.log.applied_index >= index for machine in members)
 
 
-def _is_idle(machine: Machine, ids: list[bytes]) -> bool:
-    return machine.running.load == Load(0, 0, 0) and not any(map(machine.running.is_pending, ids))
-
-
-def _pending(machine: Machine, ids: list[bytes]) -> str:
-    pending = _name_ids(list(filter(machine.running.is_pending, ids)))
-    return f"a request is still pending at {machine.name} ({pending})"
-
-
-def _name_ids(ids: list[bytes]) -> str:
-    """Format the first ids as the trace shows them."""
-    more = f" and {len(ids) - NAMED_IDS} more" if len(ids) > NAMED_IDS else ""
-    return f"ids: {', '.join(one.hex()[:8] for one in ids[:NAMED_IDS]) or 'none'}{more}"
+def _first(names: list[str]) -> str:
+    more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
+    return f"{', '.join(names[:NAMED])}{more}"
 
 
 def _column(machine: Machine) -> str:

@@ -16,6 +16,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
+from operator import attrgetter
 from random import Random
 from typing import TYPE_CHECKING, Final
 
@@ -320,9 +321,9 @@ class RaftCluster:
 
     def _next_event(self) -> tuple[int, Callable[[], None]]:
         best: tuple[int, Callable[[], None]] = (NEVER_US, lambda: None)
-        for envelope in self.bag:
-            if envelope.due_us < best[0]:
-                best = (envelope.due_us, partial(self._arrive, envelope))
+        if self.bag:
+            envelope = min(self.bag, key=attrgetter("due_us"))
+            best = (envelope.due_us, partial(self._arrive, envelope))
         for name, host in self.hosts.items():
             if host.save is not None and host.save_due_us < best[0]:
                 best = (host.save_due_us, partial(self._end_save, name))
@@ -367,7 +368,9 @@ class RaftCluster:
         if after != before:
             self._note_changes(host.name, before, after)
             check_step(before, after)
-            check_cluster([self[other] for other in self.up], self.leaders)
+            for other in self.hosts.values():
+                if other.raft is not None:
+                    check_cluster((raft,) if other is host else (raft, other.raft), self.leaders)
         for index in range(before.commit_index + 1, after.commit_index + 1):
             digest = raft.log.hash_at(index)
             first = self.committed.setdefault(index, digest)

@@ -215,8 +215,10 @@ class Recovery:
     def _transfer(self, leader: str) -> None:
         target = self._other_voter(leader)
         self._request(lambda: self._cluster.transfer(leader, target), "a transfer")
+        failure = f"the leadership transfer from {leader} to {target} does not succeed"
+        self._await(lambda: self._cluster.leader == target, failure)
         self._check_service("after a transfer")
-        assert target == self._leader(), self._stuck(f"the transfer to {target} has failed")
+        assert target == self._leader(), self._stuck(f"{target} lost the transferred leadership")
 
     def _remove(self, leader: str) -> None:
         name = self._walk.random.choice(self._members())
@@ -237,7 +239,13 @@ class Recovery:
     def _await(self, is_done: Callable[[], bool], failure: str) -> None:
         end_us = self._cluster.now_us + PROGRESS_S * SECOND_US
         while not is_done():
-            assert self._cluster.now_us < end_us, self._stuck(f"{failure}, within {PROGRESS_S} s")
+            if self._cluster.now_us >= end_us:
+                leaderships = filter(
+                    None, (self._cluster[name].leadership for name in self._cluster.up)
+                )
+                if any(leadership.transfer for leadership in leaderships):  # the likely cause
+                    failure = "a leadership transfer does not end"
+                raise AssertionError(self._stuck(f"{failure}, within {PROGRESS_S} s"))
             self._walk.poll_peers()
             self._cluster.run(_POLL_US)
 

@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.cluster.bench.timings import no_collection
+from bitnexus.cluster.simulation.known_signatures import remember_signatures
 from bitnexus.cluster.simulation.walks.recovery import Recovery
 from bitnexus.cluster.simulation.walks.short import ShortWalk
 from bitnexus.cluster.simulation.walks.timed import TimedWalk
@@ -61,8 +63,9 @@ def run_walk(seed: int, number: int, steps: Sequence[int], *, is_traced: bool) -
     walk = WALKS[number](f"{seed}/{number}", is_traced=is_traced)
     cluster = walk.cluster
     try:
-        walk.run(steps)
-        Recovery(walk).check()
+        with remember_signatures(), no_collection():
+            walk.run(steps)
+            Recovery(walk).check()
     except FAILURES as error:
         violation = f"{type(error).__name__}: {error}"
         cluster.note(f"VIOLATION {violation}")

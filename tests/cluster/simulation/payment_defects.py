@@ -223,7 +223,7 @@ PAYMENT_DEFECTS = (
     payment_defect(
         "sources are drawn in reverse order",
         ((sources, "shares", draws_in_reverse),),
-        "(transfer|capture) .* has the results",
+        "(transfer|capture) .* has the .* but the model gives",
         first_seed=1,
     ),
 )

@@ -49,9 +49,9 @@ def test_a_description_names_only_the_conditions_that_differ_from_the_defaults()
     assert "default" == Conditions().describe()
     slow = Conditions(round_trip_us=12_500, bytes_per_s=5e4)
     assert "round trip 12.5 ms, bandwidth 50 kB/s" == slow.describe()
-    small = Conditions(max_append_bytes=1, small_blocks=SMALL_BLOCKS)
-    expected = "one block per append, 2 transactions per block, 16 transactions per queue"
-    assert expected == small.describe()
+    small = Conditions(max_append_bytes=1, queue=SMALL_BLOCKS, limits={"WINDOW_BLOCKS": 4})
+    queue = "2 transactions per block, 16 transactions or 67,108,864 bytes per queue"
+    assert f"one block per append, {queue}, WINDOW_BLOCKS = 4" == small.describe()
 
 
 def test_varied_conditions_reach_their_states():

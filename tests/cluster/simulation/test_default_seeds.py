@@ -115,7 +115,7 @@ PLANTS = {
     "no leadership transfer": (2, Leadership, "_send_timeout_now", replaced(lambda *_, **__: [])),
     "a retry has no outcome": (2, RecordedRetries, "settle", DOES_NOTHING),
     "that its leader lacks": (29, Raft, "_send", acknowledges_own_tail),
-    "is still pending": (9, Deduplicator, "__init__", keeps_ids),
+    "ids in flight without a block": (9, Deduplicator, "__init__", keeps_ids),
     "is due, but still open": (38, MemberBooks, "reset_expiries", DOES_NOTHING),
     "lacks the last follow-up": (4, TransferCache, "add", evicts_follow_ups_first),
     "still leads after": (18, Raft, "_transfer_leadership_at_once", stays_after_removal),
@@ -215,8 +215,10 @@ def test_short_runs_reach_the_follow_ups_of_a_hold():
     verdicts = ("increase", "capture", "reverse", "exceeds_transfer", "already_reversed")
     missing = {f"decided: {verdict}" for verdict in verdicts}
     scenarios = [run for run in map(from_seed, range(1000, 1100)) if run.workload == "payments"]
-    for scenario in scenarios[:8]:
+    for scenario in scenarios:
         missing -= simulate(scenario).coverage.keys()
+        if not missing:
+            break
     assert set() == missing
 
 
@@ -241,7 +243,7 @@ def test_a_full_queue_may_refuse_a_final_retry_that_shares_an_id():
     assert not _is_resolved([unknown])
 
 
-MIXED = Scenario(0, nodes=3, seconds=9.0, clients=2, workload="mixed", varies_caches=True)
+MIXED = Scenario(0, nodes=3, seconds=9.0, clients=2, workload="mixed")
 """The settings of the regression seed, which must not change with the draws of `from_seed`."""
 
 
@@ -274,11 +276,11 @@ def test_a_leader_with_a_reduced_budget_may_decide_one_retry_per_block():
 
 
 def test_a_reduced_budget_does_not_hide_a_stuck_retry():
-    world = World(from_seed(4), readable=False)
-    assert world._has_reduced_budget
+    worlds = (World(from_seed(seed), readable=False) for seed in range(100))
     violation = "a retry has no outcome"
     with Defect(violation, (PLANTS[violation][1:],), violation).planted():
-        assert violation in simulate(world.scenario).violation
+        results = (simulate(world.scenario) for world in worlds if world._has_reduced_budget)
+        assert any(violation in (result.violation or "") for result in results)
 
 
 def test_the_retries_of_plain_records_share_one_deadline(monkeypatch):

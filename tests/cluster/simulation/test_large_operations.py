@@ -61,7 +61,7 @@ def one_burst_of_wide_holds(monkeypatch):
 def run(cached, work_us=WORK_PER_PUMP_US):
     world = World(Scenario(0, 3, 4.0, "calm", clients=2, workload="accounts"), readable=False)
     world.limits = QueueLimits()
-    world._books_limits = cached, work_us
+    world.reduced = {"CACHED_ACCOUNTS": cached, "WORK_PER_PUMP_US": work_us}
     world.run()
     return world
 

@@ -9,6 +9,7 @@ import pytest
 
 from bitnexus.cluster.simulation.walks.recovery import Recovery
 from bitnexus.cluster.simulation.walks.search import WALKS, run_walk, run_walks, shrink_walk
+from bitnexus.consensus.leadership import Leadership, LeadershipTransfer
 from bitnexus.consensus.log import Log
 from bitnexus.consensus.progress import Progress
 from bitnexus.consensus.raft import Raft
@@ -42,6 +43,14 @@ PLANTED = (
         "a follower fetches forever",
         ((Progress, "stop_fetching", replaced(lambda *_: None)),),
         r"tracks \w as \(fetching, match \d+, next \d+",
+    ),
+    Defect(
+        "a transfer never ends",
+        (
+            (Leadership, "_send_timeout_now", replaced(lambda *_, **__: [])),
+            (LeadershipTransfer, "__init__", lambda right: lambda *given: right(*given[:2], 2**62)),
+        ),
+        r"^[^:]*: a leadership transfer does not end.* is transferring the leadership to \w",
     ),
     Defect(
         "a leader never steps down",
