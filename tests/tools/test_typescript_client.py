@@ -186,7 +186,9 @@ async def test_the_client_makes_progress_after_faults(built, nodes, seed):
             ("drop_response", "narrow_token"),
             "a recorded",
         ),
-        thorough("nodes", "endpoint.discard(exchange)", "0", ("swap",), "after a swapped response"),
+        thorough(
+            "nodes", "(!failure.isFromNode)", "(false)", ("swap",), "after a swapped response"
+        ),
         thorough("problems", "if (!isMatch)", "if (false)", ("swap",), "swapped|reported|returned"),
         thorough("http", "this.#agent.freeSockets", "{}", None, "forgotten connections"),
     ],
@@ -201,9 +203,9 @@ async def test_the_fault_generator_finds_a_planted_defect(
         await search_at(nodes, driver, range(10), profiles=profiles, kills=False, progress=())
 
 
-ABORT_KEEPS_NODE = "nodes", "call.signal?.aborted &&", "false &&"
-NO_TRIAL = "picker", "window.slowCalls++", ""
-NO_QUEUE = "queue", "this.#free > 0", "true"
+ABORT_KEEPS_NODE = "nodes", "tookMs >= Math.max(SLOW_MS, queuedMs)", "false"
+NO_ADVICE = "nodes", 'response.headers["bitnexus-prefer"]', '""'
+NO_QUEUE = "queue", "this.#free === 0", "false"
 TIMED_QUEUE = "http", "keepAlive: true", "keepAlive: true, maxSockets: 64"
 
 
@@ -211,10 +213,10 @@ TIMED_QUEUE = "http", "keepAlive: true", "keepAlive: true, maxSockets: 64"
     ("edits", "kind", "violation"),
     [
         ([ABORT_KEEPS_NODE], hanging_node, "only the hanging node"),
-        thorough([NO_TRIAL], slow_follower, "on the slow follower"),
+        thorough([NO_ADVICE], slow_follower, "on the slow follower"),
         thorough([NO_QUEUE, TIMED_QUEUE], burst, "a burst resent"),
     ],
-    ids=["abort-keeps-node", "no-trial", "timer-runs-in-queue"],
+    ids=["abort-keeps-node", "advice-ignored", "timer-runs-in-queue"],
 )
 @pytest.mark.asyncio(loop_scope="module")
 async def test_the_fault_generator_finds_a_planted_lack_of_progress(

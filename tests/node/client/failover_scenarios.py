@@ -37,6 +37,11 @@ def step(nodes=None, *, errors=(), received=None, holds=lambda _: True, **load):
     return {"nodes": nodes or {}, **load}, expected
 
 
+def copies(limit):
+    """Return a check that the served calls have sent at most `limit` extra requests."""
+    return lambda result: len(result.received) <= result.served + limit
+
+
 def takes(*latencies_s, alarm=None):
     return {"latencies_s": latencies_s, "alarms": [f"{alarm}: details"] if alarm else []}
 
@@ -131,17 +136,22 @@ for size in PAYMENT, BATCH, 1_000_000:
 for name, state in UNFIT.items():
     add(
         f"batch at a slow follower, next node {name}",
-        step({0: SLOW_DISK, 1: state}, sent_bytes=BATCH, timeout_s=1, received=[0, LEADER]),
+        step(
+            {0: SLOW_DISK, 1: state},
+            sent_bytes=BATCH,
+            timeout_s=1,
+            holds=lambda r: len(r.received) <= 3 and r.received[-1] == LEADER,
+        ),
     )
     add(
         f"batch at a slow follower, other node {name}",
-        step({0: SLOW_DISK, 1: state}, sent_bytes=BATCH, timeout_s=3.2, received=[0]),
+        step({0: SLOW_DISK, 1: state}, sent_bytes=BATCH, timeout_s=3.2, holds=copies(1)),
         addresses=2,
     )
 for alarm, leader in ("SLOWDISK", 0), ("DISKFILLS", LEADER):
     add(
-        f"a batch stays at node 0 with {alarm} while node {leader} leads",
-        step({0: takes(1.9, alarm=alarm)}, leader=leader, sent_bytes=BATCH, received=[0]),
+        f"a batch is copied once at most from node 0 with {alarm} while node {leader} leads",
+        step({0: takes(1.9, alarm=alarm)}, leader=leader, sent_bytes=BATCH, holds=copies(1)),
     )
 add(
     "an abandoned batch may be recorded",
@@ -157,15 +167,10 @@ add(
 )
 DOWNLOAD = {"response_bytes": 1_000_000}
 for addresses in 1, 3:
-    for calls, size in (1, 500_000), (8, 75_000), (1000, 300):
+    for calls, size, limit in (1, 500_000, 1), (8, 75_000, 4), (1000, 300, 20):
         add(
-            f"{calls} slow uploads to {addresses} addresses are sent once",
-            step(
-                calls=calls,
-                sent_bytes=size,
-                holds=lambda r: len(r.received) == r.served and r.took_s > 5,
-                **SLOW_LINK,
-            ),
+            f"{calls} slow uploads to {addresses} addresses have few copies",
+            step(calls=calls, sent_bytes=size, holds=copies(limit), **SLOW_LINK),
             addresses=addresses,
         )
 add("a slow download is sent once", step({0: DOWNLOAD}, received=[0], **SLOW_LINK))
@@ -205,7 +210,7 @@ for name, state, options in [
     (
         "overlapping attempts honour Retry-After",
         until(17, takes(12), refuses(429, "queue-full", retry_after_s=9)),
-        {"received": [0] * 4},
+        {"holds": copies(3)},
     ),
     ("a download is not overlapped", until(4, FROZEN, DOWNLOAD), {"received": [0, 0], **SLOW_LINK}),
     ("no response", FROZEN, {"errors": ("unknown",), "received": [0] * 5}),
@@ -224,30 +229,30 @@ for name, state, options in [
         addresses=1,
     )
 
-# Latency trials
+# Nodes that are slow but respond
 
 for name, state in {"slow": takes(0.055), "throttled": takes(*[0.001] * 9, 0.09)}.items():
-    for size in 0, PAYMENT:
+    for calls, size, alarms in ("reads", 0, ["SLOWCPU: details"]), ("writes", PAYMENT, []):
         add(
-            f"calls of {size} bytes leave a {name} follower without an alarm",
-            step({0: state}, for_s=1.5, sent_bytes=size),
+            f"{calls} leave a {name} follower with {len(alarms)} alarms",
+            step({0: state | {"alarms": alarms}}, for_s=1.5, sent_bytes=size),
             step(for_s=3, sent_bytes=size, received={LEADER}),
         )
-add("one slow call starts no trial", step({0: takes(0.2, *[0.02] * 50)}, for_s=5, received={0}))
+add("one slow call keeps the node", step({0: takes(0.2, *[0.02] * 50)}, for_s=5, received={0}))
 for seconds in 0.1, 0.2:
     add(
-        f"a reader returns from a leader that takes {seconds} s",
+        f"a reader does not settle at a leader that takes {seconds} s",
         step(
             {0: takes(0.1), LEADER: takes(seconds)},
             for_s=30,
-            holds=lambda r, each_s=seconds: 0 < r.received.count(LEADER) * each_s < 4,
+            holds=lambda r, each_s=seconds: r.received.count(LEADER) * each_s < 4,
         ),
     )
 add(
     "a reader returns from a distant leader after its follower has recovered",
-    step({0: takes(0.24), LEADER: takes(0.15)}, for_s=5),
-    step({0: takes(0.02)}, for_s=55, received={LEADER}),
-    step(for_s=8),
+    step({0: takes(0.24, alarm="SLOWCPU"), LEADER: takes(0.15)}, for_s=5),
+    step({0: takes(0.02)}, for_s=54, received={LEADER}),
+    step(for_s=9),
     step(for_s=2, received={0}),
 )
 

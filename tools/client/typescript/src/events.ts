@@ -46,9 +46,10 @@ export async function* followEvents(nodes: Nodes, path: string, filters: EventsQ
     options.signal?.throwIfAborted();
     // The timeout limits the search for a node. It restarts after progress, and once for each node that accepts the stream.
     if (query.previous_hash !== hashBefore || performance.now() - began > STEADY_MS) tried.clear();
-    if (!tried.has(call.node)) call = Object.assign(nodes.begin(options), { node: call.node });
-    tried.add(call.node);
-    nodes.noteFailure(call, failure);
+    const attempt = call.winner!;
+    if (!tried.has(attempt.node)) call = nodes.begin(options);
+    tried.add(attempt.node);
+    nodes.fail(call, attempt, failure);
   }
 }
 

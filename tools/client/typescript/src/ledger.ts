@@ -2,9 +2,10 @@
 import { checked, pathSegment, splitNames } from "./arguments.js";
 import { BatchError, ConflictError, DeclinedError, InvalidContentError, NotFoundError, RejectedError, UnknownOutcomeError } from "./errors.js";
 import { followEvents, type LedgerEvent } from "./events.js";
+import type { Call } from "./failover.js";
 import type * as api from "./generated.js";
 import { idToUuid, memberUuid, newId } from "./ids.js";
-import { type Call, type CallOptions, type LedgerOptions, Nodes, type Request } from "./nodes.js";
+import { type CallOptions, type LedgerOptions, Nodes, type Request } from "./nodes.js";
 import { errorOf, expectMatch, Failure, kindOf } from "./problems.js";
 import { proveAccount, proveDecision } from "./proof_calls.js";
 import type * as proofs from "./proof_types.js";

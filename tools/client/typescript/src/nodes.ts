@@ -1,15 +1,13 @@
-// Sends a request to one node after another until a node returns a final response, and pins the cluster.
+// Runs the attempts that `failover.ts` decides on until a node returns a final response, and pins the cluster.
 import { randomUUID } from "node:crypto";
 import type { IncomingHttpHeaders } from "node:http";
-import { setTimeout as sleep } from "node:timers/promises";
 import { checked, queryString } from "./arguments.js";
-import { CertificateError, LedgerClientError, LedgerFullError, UnavailableError, UsageError } from "./errors.js";
+import { CertificateError, LedgerFullError, UnavailableError, UsageError } from "./errors.js";
+import { Addresses, type Attempt, Call } from "./failover.js";
 import type { Problem } from "./generated.js";
-import { Endpoint, Exchange } from "./http.js";
-import { overlap } from "./overlap.js";
-import { NodePicker, SLOW_MS, type Status } from "./picker.js";
+import { Endpoint } from "./http.js";
 import { errorOf, expectMatch, Failure, foreignFailure, kindOf, parseJson, retryAfterMs } from "./problems.js";
-import { MAX_IN_FLIGHT, RequestQueue } from "./queue.js";
+import { MAX_IN_FLIGHT, RequestQueue, Waiters } from "./queue.js";
 import { TrustStore } from "./trust.js";
 
 export interface LedgerOptions {
@@ -22,11 +20,11 @@ export interface LedgerOptions {
   ca_file?: string | undefined;
   /** The only cluster to accept. The default is BITNEXUS_CLUSTER_ID, and then the cluster of the first node that responds. */
   cluster_id?: string | undefined;
-  /** The only incarnation to accept. By default, the client follows the cluster's recoveries. */
+  /** The only incarnation to accept. The default is BITNEXUS_INCARNATION. Without both, the client follows the cluster's recoveries. */
   incarnation?: string | undefined;
   /** The limit for a call, including its retries. The default is 30,000. */
   timeout_ms?: number | undefined;
-  /** The time without progress after which a call moves to the next node. The default is 5,000. */
+  /** The time in which a node must respond to a first attempt. The default is 5,000. */
   attempt_timeout_ms?: number | undefined;
 }
 
@@ -50,47 +48,14 @@ export interface Request<T> {
 
 const CLUSTER_PATH = "/api/v1/cluster";
 const REQUEST_ID_PREFIX = "bitnexus-ts-";
-const ATTEMPT_MS = 5000;
-const FIRST_PAUSE_MS = 50;
-const LONGEST_PAUSE_MS = 1000;
-const SHORTEST_RETRY_MS = 50;
-/** The longest timeout that a node accepts. */
-const MAX_ATTEMPT_MS = 60_000;
-const MAX_BACKOFF = 8;
-const MAX_TIMER_MS = 2 ** 31 - 1;
-const PROBE_TIMEOUT_MS = 2000;
+/** A healthy node nearby responds faster. */
+const SLOW_MS = 25;
 /** The share of its timeout that a call can spend in the queue. A write that is sent later would probably end as unknown. */
 const QUEUE_SHARE = 0.9;
 
-/** The retry state of one call. */
-export class Call {
-  readonly deadline: number;
-  readonly queueDeadline: number;
-  /** True if any attempt so far may have recorded something. */
-  mayBeRecorded = false;
-  /** The node of the latest attempt. */
-  node = 0;
-  /** The id of the latest request that a node may have received. */
-  requestId?: string;
-  /** For each node: its failures, the earliest time of its next attempt, and a factor for that attempt's timeout. */
-  readonly states: { failures: Failure[]; readyAt: number; backoff: number }[];
-
-  constructor(count: number, timeoutMs: number, readonly signal?: AbortSignal) {
-    this.deadline = performance.now() + timeoutMs;
-    this.queueDeadline = performance.now() + timeoutMs * QUEUE_SHARE;
-    this.states = Array.from({ length: count }, () => ({ failures: [], readyAt: 0, backoff: 1 }));
-  }
-
-  /** Adds the request id to an error of the client, and returns the error. */
-  identify<E>(error: E): E {
-    if (error instanceof LedgerClientError && error !== this.signal?.reason && this.requestId) error.request_id ??= this.requestId;
-    return error;
-  }
-}
-
-function pinnedClusterId(): string | undefined {
-  const pinned = process.env.BITNEXUS_CLUSTER_ID?.trim().toLowerCase();
-  return pinned ? checked(pinned, "hash", "BITNEXUS_CLUSTER_ID") : undefined;
+function pinOf(variable: string): string | undefined {
+  const pinned = process.env[variable]?.trim().toLowerCase();
+  return pinned ? checked(pinned, "hash", variable) : undefined;
 }
 
 /** Throws UsageError if a token would travel to another host without TLS. */
@@ -104,17 +69,24 @@ export class Nodes {
   readonly #options: LedgerOptions;
   #clusterId?: string;
   #incarnation?: string;
-  readonly #picker: NodePicker;
+  readonly #followsRecoveries: boolean;
+  readonly #addresses: Addresses;
   readonly #queue = new RequestQueue();
+  readonly #pausing = new Waiters();
+  /** The calls that have an open attempt. */
+  readonly #waiting = new Waiters();
 
   constructor(options: LedgerOptions) {
-    const { urls, token, ca, ca_file, cluster_id = pinnedClusterId(), incarnation } = (this.#options = checked(options, "LedgerOptions", "options"));
+    const { urls, token, ca, ca_file, cluster_id = pinOf("BITNEXUS_CLUSTER_ID") } = (this.#options = checked(options, "LedgerOptions", "options"));
+    const isOtherCluster = cluster_id !== (process.env.BITNEXUS_CLUSTER_ID?.trim().toLowerCase() || cluster_id);
+    const { incarnation = isOtherCluster ? undefined : pinOf("BITNEXUS_INCARNATION") } = this.#options;
     if (urls.length === 0) throw new UsageError("urls: list at least one node");
     if (token !== undefined && !/^[!-~]+$/.test(token)) throw new UsageError("token: must be one word of ASCII characters");
     const trust = new TrustStore(ca, ca_file);
     this.#endpoints = urls.map((url) => new Endpoint(url.trim(), trust));
     if (token !== undefined) for (const { url } of this.#endpoints) checkPlainHttp(new URL(url));
-    this.#picker = new NodePicker(urls.length, { status: (node) => this.#status(node), ping: (node) => this.#ping(node) });
+    this.#addresses = new Addresses(urls.length);
+    this.#followsRecoveries = incarnation === undefined;
     this.#clusterId = cluster_id;
     this.#incarnation = incarnation ?? cluster_id; // a cluster's id is also its first incarnation
   }
@@ -128,46 +100,37 @@ export class Nodes {
   }
 
   begin({ timeout_ms, signal }: CallOptions): Call {
-    return new Call(this.#endpoints.length, timeout_ms ?? this.#options.timeout_ms ?? 30_000, signal);
+    return new Call(this.#addresses, timeout_ms ?? this.#options.timeout_ms ?? 30_000, this.#options.attempt_timeout_ms ?? 5000, signal);
   }
 
   /** Tries the nodes until one returns a final response, the time is up, or no node is left. */
   async send<T>(request: Request<T>, call: Call): Promise<T> {
     for (let isRetry = false; ; isRetry = true) {
       const queuedMs = await this.#awaitTurn(call, isRetry);
-      const began = performance.now();
-      const needsPin = this.#incarnation === undefined && request.path !== CLUSTER_PATH;
       try {
         call.signal?.throwIfAborted();
-        if (!needsPin) return await this.#tryNode(request, call);
-        await this.#tryNode(this.#pinRequest(), call);
+        const needsPin = this.#incarnation === undefined && request.path !== CLUSTER_PATH;
+        const ending = await this.#race<unknown>(needsPin ? this.#pinRequest() : request, call, queuedMs);
+        const result = await ending?.result;
+        if (ending && !needsPin) return result as T;
       } catch (error) {
-        if (!(error instanceof Failure)) throw call.identify(error);
-        // A signal is often a deadline. The node has wasted the call, unless the queue took most of its time.
-        if (call.signal?.aborted && performance.now() - began >= Math.max(SLOW_MS, queuedMs)) this.#picker.leaveForHealthy(call.node);
-        call.signal?.throwIfAborted();
-        this.noteFailure(call, error);
+        throw call.identify(error);
       } finally {
         this.#queue.release();
       }
     }
   }
 
-  /** Delays the next attempt at the call's node, and moves on. Throws if no node is left. */
-  noteFailure(call: Call, failure: Failure): void {
-    const state = call.states[call.node];
-    const backoffMs = Math.min(FIRST_PAUSE_MS * 2 ** state.failures.length, LONGEST_PAUSE_MS) * (1 - Math.random() / 2);
-    const readyAt = performance.now() + Math.max(backoffMs, failure.retryAfterMs);
-    for (const other of failure.isOverload ? call.states : [state]) other.readyAt = Math.max(other.readyAt, readyAt);
-    if (failure.isPermanent && state.failures.at(-1)?.isPermanent) state.readyAt = Infinity;
-    state.failures.push(failure);
-    if (!failure.isOverload) {
-      // Without time for a retry, this call would not find out that the next node is worse than a node that responds.
-      if (failure.isFromNode && performance.now() + SHORTEST_RETRY_MS >= call.deadline) this.#picker.leaveForHealthy(call.node);
-      else this.#picker.leave(call.node);
+  /** Ends an attempt, and wakes the calls that may be waiting for its node. */
+  fail(call: Call, attempt: Attempt, failure: Failure): void {
+    const endpoint = this.#endpoints[attempt.node];
+    if (!failure.isFromNode) {
+      attempt.socket?.destroy();
+      endpoint.closeIdle();
     }
-    failure.error.message = `${this.#endpoints[call.node].url}: ${failure.message}`;
-    if (call.states.every((one) => one.readyAt === Infinity)) throw call.identify(failure.error);
+    failure.error.message = `${endpoint.url}: ${failure.message}`;
+    call.fail(attempt, failure);
+    for (const wake of this.#waiting.values()) wake();
   }
 
   #pinRequest(): Request<void> {
@@ -179,20 +142,16 @@ export class Nodes {
     return { path: CLUSTER_PATH, read };
   }
 
-  /** Waits for the backoff and for a slot, and then chooses the node. Returns the time in the queue. Throws UnavailableError. */
+  /** Waits for the backoff and for a slot. Returns the time in the queue. Throws if no further attempt is possible. */
   async #awaitTurn(call: Call, isRetry: boolean): Promise<number> {
     const { states, signal } = call;
-    const now = performance.now();
-    const readyAt = Math.max(now, Math.min(...states.map((state) => state.readyAt)));
     const errors = states.flatMap(({ failures }) => failures.slice(-1).map((failure) => failure.error));
-    if (errors.length === 0 || readyAt + SHORTEST_RETRY_MS < call.deadline) {
-      if (readyAt > now) await sleep(Math.min(Math.ceil(readyAt - now), MAX_TIMER_MS), null, { signal }).catch(() => signal?.throwIfAborted());
-      if (await this.#queue.acquire(Math.min(call.queueDeadline - readyAt, MAX_TIMER_MS), isRetry, signal)) {
-        if (this.#picker.moving) await this.#picker.moving;
-        const admittedAt = Math.max(readyAt, performance.now());
-        call.node = this.#picker.order().find((node) => states[node].readyAt <= admittedAt) ?? 0;
-        return admittedAt - readyAt;
-      }
+    signal?.throwIfAborted();
+    if (states.every((state) => state.readyAt === Infinity)) throw call.identify(errors.at(-1));
+    const { at } = call.next();
+    if (at < Infinity) {
+      if (at > performance.now()) await this.#pausing.wait(call, at);
+      if (await this.#queue.acquire(call, call.began + QUEUE_SHARE * call.timeoutMs, isRetry)) return performance.now() - at;
       signal?.throwIfAborted();
       errors.push(new Error(`timed out in the client's queue, behind ${MAX_IN_FLIGHT} requests in flight. Start fewer calls at once, or raise timeout_ms`));
     }
@@ -200,55 +159,69 @@ export class Nodes {
     throw call.identify(new Unavailable(errors.map((error) => error.message).join("; "), { cause: errors[0] }));
   }
 
-  /** Makes one attempt. With only one address, further attempts overlap a silent attempt whose timeout was doubled. */
-  #tryNode<T>(request: Request<T>, call: Call): Promise<T> {
-    const endpoint = this.#endpoints[call.node];
-    const attempt = (exchange: Exchange) =>
-      this.#attempt(endpoint, exchange, request, call).catch((error) => {
-        if (error instanceof Failure) {
-          if (!error.isFromNode && !exchange.isCancelled) endpoint.discard(exchange);
-          call.mayBeRecorded ||= error.mayBeRecorded && exchange.wasSent && request.uuids !== undefined;
-        }
-        throw error;
-      });
-    if (this.#endpoints.length > 1 || call.states[0].backoff === 1 || call.deadline - performance.now() > MAX_TIMER_MS) return attempt(new Exchange());
-    const delayMs = (failure?: Failure) => {
-      const leftMs = call.deadline - performance.now();
-      const silenceMs = Math.max(this.#options.attempt_timeout_ms ?? ATTEMPT_MS, leftMs / 2);
-      const ms = failure ? Math.max(LONGEST_PAUSE_MS, failure.retryAfterMs) : silenceMs + (endpoint.uploadMs(leftMs - silenceMs) ?? 0);
-      return ms + SHORTEST_RETRY_MS < leftMs ? ms : Infinity;
+  /** Starts attempts until a response is final. Returns undefined if all attempts fail, the time is up, or the signal aborts. */
+  async #race<T>(request: Request<T>, call: Call, queuedMs: number): Promise<{ result: Promise<T> } | undefined> {
+    const load = { bodyBytes: Buffer.byteLength(request.body ?? ""), isWrite: request.uuids !== undefined };
+    let ending: { result: Promise<T> } | undefined;
+    const start = (node: number) => {
+      if (call.open.some((attempt) => attempt.node === node)) this.#endpoints[node].closeIdle();
+      const attempt = call.start(node, load);
+      const result = this.#attempt(request, attempt);
+      const end = (outcome: unknown) => {
+        if (attempt.isCancelled || ending) return;
+        if (outcome instanceof Failure) return this.fail(call, attempt, outcome);
+        attempt.isFinal = true;
+        ending = { result };
+        this.#waiting.get(call)?.();
+      };
+      result.then(end, end);
     };
-    return overlap({ attempt, delayMs });
+    start(call.next().node);
+    while (!ending && call.open.length > 0 && !call.signal?.aborted && performance.now() < call.deadline) {
+      const { node, at } = call.next();
+      if (at <= performance.now()) start(node);
+      else await this.#waiting.wait(call, Math.min(at, call.deadline));
+    }
+    this.#endRace(call, queuedMs);
+    return ending;
   }
 
-  async #attempt<T>(endpoint: Endpoint, exchange: Exchange, request: Request<T>, call: Call): Promise<T> {
+  /** Cancels the open attempts. An attempt has failed if a later attempt elsewhere has won, or if it has wasted the call. */
+  #endRace(call: Call, queuedMs: number): void {
+    const { winner } = call;
+    for (const attempt of call.open) {
+      attempt.isCancelled = true;
+      attempt.cancel();
+      const tookMs = performance.now() - attempt.began;
+      // A signal is often a deadline. It does not count against the node if the queue took most of its time.
+      const isBlamed = winner ? attempt.node !== winner.node && attempt.began < winner.began : !call.signal?.aborted || tookMs >= Math.max(SLOW_MS, queuedMs);
+      if (isBlamed) this.fail(call, attempt, new Failure(new UnavailableError(`no response within ${Math.round(tookMs)} ms`)));
+    }
+    if (winner) this.#addresses.noteResponse(winner);
+  }
+
+  /** Sends a request once. Throws a Failure if another attempt may succeed. */
+  async #attempt<T>(request: Request<T>, attempt: Attempt): Promise<T> {
     const { method = "GET", body, uuids, isStream } = request;
-    const { node, deadline, signal } = call;
-    const [state, began] = [call.states[node], performance.now()];
-    const timeoutMs = Math.max(1, Math.min(deadline - began, state.backoff * (this.#options.attempt_timeout_ms ?? ATTEMPT_MS), MAX_ATTEMPT_MS));
     // The node's timeout ends earlier, so that its response can still arrive.
-    const timeout_ms = isStream || request.path === CLUSTER_PATH ? undefined : Math.ceil(timeoutMs - Math.min(500, timeoutMs / 10));
+    const timeout_ms = isStream || request.path === CLUSTER_PATH ? undefined : Math.ceil(attempt.limitMs - Math.min(500, attempt.limitMs / 10));
     const path = `${request.path}?${queryString({ ...request.query, timeout_ms })}`.replace(/\?$/, "");
     const incarnation = this.#incarnation;
     const headers = this.#headers();
-    const requestId = headers["x-request-id"];
+    const requestId = (attempt.requestId = headers["x-request-id"]);
     if (body) headers["content-type"] = "application/json";
-    // A call abandons each node early only once, because all nodes may stall in turn.
-    const isFrozen = state.failures.length === 0 ? () => this.#picker.leaveIfFrozen(node) : undefined;
-    const limits = { silenceMs: timeoutMs, deadline, signal, isFrozen };
 
-    const [response, text] = await endpoint.send({ method, path, headers, body, isStream }, exchange, limits).catch((error) => {
-      // As in RFC 6298 §5.5. Otherwise, work that needs more than one timeout would restart forever.
-      if (performance.now() - began > 0.9 * timeoutMs) state.backoff = Math.min(2 * state.backoff, MAX_BACKOFF);
-      if (exchange.wasSent && !exchange.isCancelled) call.requestId = requestId;
-      throw error instanceof UnavailableError ? new Failure(error, { isPermanent: error instanceof CertificateError }) : error;
+    const [response, text] = await this.#endpoints[attempt.node].send({ method, path, headers, body, isStream }, attempt).catch((error) => {
+      throw new Failure(error, { isPermanent: error instanceof CertificateError });
     });
     const status = response.statusCode ?? 0;
-    if (status < 500 && status !== 429) this.#picker.noteResponse(node, performance.now() - began);
+    attempt.name = response.headers["bitnexus-node"] as string | undefined;
+    // The advice for the pin's request does not apply to the call that follows it.
+    if (request.path !== CLUSTER_PATH) attempt.preferred = String(response.headers["bitnexus-prefer"] ?? "").match(/[^\s,]+/g) ?? [];
     // A proxy can replace the id or add its own.
     const echoes = String(response.headers["x-request-id"] ?? "").match(/[^\s,]+/g) ?? [requestId];
     const clientIds = echoes.filter((echo) => echo.startsWith(REQUEST_ID_PREFIX));
-    call.requestId = clientIds.length > 0 ? requestId : echoes[0];
+    attempt.requestId = clientIds.length > 0 ? requestId : echoes[0];
     expectMatch(clientIds.every((echo) => echo === requestId));
     if (incarnation && incarnation !== this.#incarnation) throw new Failure(new UnavailableError("the cluster was recovered during the request"));
     const content = parseJson(text);
@@ -257,11 +230,11 @@ export class Nodes {
 
     const problem = content as Problem;
     const kind = kindOf(problem);
-    const delayMs = retryAfterMs(response.headers["retry-after"]);
-    if (kind === undefined || problem.status !== status) throw foreignFailure(status, delayMs);
+    const delayMs = retryAfterMs(response.headers);
+    if (kind === undefined || problem.status !== status) throw foreignFailure(status, delayMs ?? 0);
     if ((problem.id && uuids) || kind === "declined") expectMatch(uuids?.includes(problem.id ?? ""));
     const error = errorOf(problem);
-    if (error instanceof Failure) error.retryAfterMs = Math.max(error.retryAfterMs, delayMs);
+    if (error instanceof Failure) error.retryAfterMs = delayMs ?? error.retryAfterMs;
     if (kind === "incarnation-mismatch" && this.#follow(String(response.headers["bitnexus-incarnations"]))) {
       throw new Failure(new UnavailableError(problem.detail), { mayBeRecorded: false });
     }
@@ -276,29 +249,10 @@ export class Nodes {
     return headers;
   }
 
-  async #status(node: number): Promise<Status> {
-    const status = JSON.parse(await this.#probe(node, CLUSTER_PATH));
-    expectMatch(status.node && status.leader);
-    return status;
-  }
-
-  #ping(node: number): () => boolean {
-    const before = this.#endpoints[node].receivedParts;
-    this.#probe(node, "/livez").catch(() => {}); // a failed probe receives nothing
-    return () => this.#endpoints[node].receivedParts > before;
-  }
-
-  /** Sends a background request that bypasses the queue, and returns the body. */
-  async #probe(node: number, path: string): Promise<string> {
-    const limits = { silenceMs: PROBE_TIMEOUT_MS, deadline: performance.now() + PROBE_TIMEOUT_MS };
-    const [, text] = await this.#endpoints[node].send({ method: "GET", path, headers: this.#headers(), isProbe: true }, new Exchange(), limits);
-    return text;
-  }
-
   /** Moves the pin to a node's newest incarnation if that descends from the pinned incarnation. */
   #follow(header: string): boolean {
     const incarnations: string[] = header.match(/[0-9a-f]{64}/g) ?? [];
-    if (this.#options.incarnation || !incarnations.includes(this.#incarnation ?? "")) return false;
+    if (!this.#followsRecoveries || !incarnations.includes(this.#incarnation ?? "")) return false;
     this.#incarnation = incarnations.at(-1);
     return true;
   }

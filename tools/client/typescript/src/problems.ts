@@ -1,4 +1,5 @@
 // Converts a node's problem details (RFC 9457) to a final error, or to a failure that another attempt may overcome.
+import type { IncomingHttpHeaders } from "node:http";
 import * as errors from "./errors.js";
 import type { Problem } from "./generated.js";
 
@@ -53,7 +54,7 @@ export function errorOf(problem: Problem): errors.LedgerClientError | Failure {
   }
   if (problem.status < 500 && !RETRIED.has(problem.status)) return new (REJECTIONS.get(kind) ?? errors.RejectedError)(problem);
   const error = new (kind === "no-space" ? errors.LedgerFullError : errors.UnavailableError)(problem.detail);
-  const retryAfterMs = (problem.retry_after_s ?? 0) * 1000;
+  const retryAfterMs = Number(problem.retry_after_s) * 1000 || 0;
   return new Failure(error, { isFromNode: true, mayBeRecorded: !NOT_RECORDED.has(kind), isOverload: problem.status === 429, retryAfterMs });
 }
 
@@ -65,9 +66,10 @@ export function foreignFailure(status: number, retryAfterMs: number): Failure {
   return new Failure(error, { mayBeRecorded, isPermanent: status < 500 && !RETRIED.has(status), isOverload: status === 429, retryAfterMs });
 }
 
-/** Returns the delay in a Retry-After header, which has seconds or a date (RFC 9110 §10.2.3). */
-export function retryAfterMs(header = ""): number {
-  return /^\d+$/.test(header) ? Number(header) * 1000 : Date.parse(header) - Date.now() || 0;
+/** Returns the delay in a valid Retry-After header (RFC 9110 §10.2.3). A date is relative to the sender's clock. */
+export function retryAfterMs({ "retry-after": value = "", date = "" }: IncomingHttpHeaders): number | undefined {
+  const delayMs = /^\d+$/.test(value) ? Number(value) * 1000 : value.endsWith(" GMT") ? Date.parse(value) - (Date.parse(date) || Date.now()) : NaN;
+  return Number.isNaN(delayMs) ? undefined : Math.min(delayMs, Number.MAX_SAFE_INTEGER);
 }
 
 export function parseJson(text: string): unknown {

@@ -2,7 +2,8 @@
 import { pathSegment } from "./arguments.js";
 import { InvalidContentError, UsageError } from "./errors.js";
 import { idToUuid } from "./ids.js";
-import type { Call, Nodes } from "./nodes.js";
+import type { Call } from "./failover.js";
+import type { Nodes } from "./nodes.js";
 import { expectMatch } from "./problems.js";
 import { NotProvedError, OutcomeError, PaymentError, PolicyError, ProofError } from "./proof_errors.js";
 import type { DecisionProofRequest, Policy, ProvedDecision, ProvedStatement, StatementProofRequest, Trust } from "./proof_types.js";

@@ -8,12 +8,13 @@ import { test, type TestContext } from "node:test";
 import { inspect } from "node:util";
 import * as client from "bitnexus-ledger-client";
 
-type Received = IncomingMessage & { body: string; at: number };
+type Received = IncomingMessage & { body: string };
 type Step = (response: ServerResponse, request: Received) => unknown;
 
 const [CLUSTER, RECOVERED, OTHER] = ["a", "b", "c"].map((digit) => digit.repeat(64));
 const PAYMENT = { from: "ada", to: "shop", amount: "1.00", currency: "EUR" };
 const ORDER = { id: "order-1", ...PAYMENT };
+const WRONG_TIMEOUTS = [NaN, 0, -1, "5", null, true, 5n, [5], new Date(5)] as number[];
 
 const json = (status: number, body: object, headers = {}): Step => (response) => response.writeHead(status, headers).end(JSON.stringify(body));
 const details = (status: number, kind: string, more = {}) => ({ type: `urn:bitnexus:problem:${kind}`, status, detail: kind, ...more });
@@ -26,13 +27,11 @@ const stream = (text: string): Step => (response) => response.writeHead(200, { "
 const block = (index: number) => `id: ${index}\ndata: ${JSON.stringify({ index, hash: `hash${index}`, transactions: [] })}\n\n`;
 const incarnations = (...list: string[]) => problem(421, "incarnation-mismatch", {}, { "bitnexus-incarnations": list.join(", ") });
 
-/** Starts a server that takes one step for each request, and repeats its last step. The client's background probes take no step. */
+/** Starts a server that takes one step for each request, and repeats its last step. */
 async function node(t: TestContext, ...steps: Step[]) {
   const requests: Received[] = [];
   const server = createServer(async (incoming, response) => {
-    if (incoming.url === "/livez") return response.end();
-    const request = Object.assign(incoming, { body: (await incoming.toArray()).join(""), at: performance.now() });
-    if (incoming.url === "/api/v1/cluster" && incoming.headers["bitnexus-cluster-id"]) return response.end("{}");
+    const request = Object.assign(incoming, { body: (await incoming.toArray()).join("") });
     steps[Math.min(requests.push(request), steps.length) - 1](response, request);
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
@@ -42,6 +41,11 @@ async function node(t: TestContext, ...steps: Step[]) {
 
 function ledgerOf(nodes: { url: string }[], options: Partial<client.LedgerOptions> = {}) {
   return new client.Ledger({ urls: nodes.map(({ url }) => url), cluster_id: CLUSTER, ...options });
+}
+
+/** Stops the client's clock, so that a slow machine causes no further attempts. Pauses still end. */
+function stopClock(t: TestContext) {
+  t.mock.method(performance, "now", () => 0);
 }
 
 test("an invalid argument names its field, and nothing is sent", async (t) => {
@@ -72,7 +76,7 @@ test("an invalid argument names its field, and nothing is sent", async (t) => {
     ["operations[0]", () => ledger.batch([{ transfer: ORDER, void: { original: "a" } }])],
     ["options.dry_run", () => ledger.transfer(ORDER, { dry_run: true } as never)],
     ["options.dry_run", () => ledger.atomic([{ transfer: ORDER }], { dry_run: undefined })],
-    ["options.timeout_ms", () => ledger.transfer(ORDER, { timeout_ms: NaN })],
+    ...WRONG_TIMEOUTS.map((timeout_ms): [string, () => Promise<unknown>] => ["options.timeout_ms", () => ledger.transfer(ORDER, { timeout_ms })]),
     ["account", () => ledger.account(undefined as never)],
     ["account", () => ledger.account("")],
     ["query.under", () => ledger.activity({ under: undefined }).next()],
@@ -141,7 +145,8 @@ test("all clients share one lookup of a hanging name, and resolve the name again
 test("invalid options are refused, and secrets are never shown", () => {
   const urls = ["https://node1.example"];
   const invalid = [{ urls: [] }, { urls: ["node1:8001"] }, { urls: ["https://a:secret@b"] }, { urls, token: "secret\n" }, { urls, ca: "ca.pem" }];
-  for (const options of invalid) {
+  const timeouts = WRONG_TIMEOUTS.flatMap((ms) => [{ urls, timeout_ms: ms }, { urls, attempt_timeout_ms: ms }]);
+  for (const options of [...invalid, ...timeouts]) {
     assert.throws(() => new client.Ledger(options), (error) => error instanceof client.UsageError && !error.message.includes("secret"));
   }
   assert.doesNotMatch(inspect(new client.Ledger({ urls, token: "secret" }), { depth: null, showHidden: true }), /secret/);
@@ -155,6 +160,7 @@ test("a malformed list of results leaves the outcome unknown", async (t) => {
 });
 
 test("a write without an id has the same generated id at every node", async (t) => {
+  stopClock(t);
   const nodes = [await node(t, lost), await node(t, problem(503, "unknown")), await node(t, posted)];
   const ledger = ledgerOf(nodes);
   const { id } = await ledger.transfer(PAYMENT);
@@ -163,7 +169,7 @@ test("a write without an id has the same generated id at every node", async (t) 
   assert.deepEqual(nodes.map(({ requests }) => requests.length), [1, 1, 2]);
 });
 
-test("a silent node is left after the attempt's timeout", async (t) => {
+test("a silent node is left", async (t) => {
   const nodes = [await node(t, silent), await node(t, posted)];
   assert.equal((await ledgerOf(nodes, { attempt_timeout_ms: 200 }).transfer(ORDER)).status, "posted");
 });
@@ -247,20 +253,39 @@ test("a rejection in a batch is not final while the batch is sent again", async 
   });
 });
 
-test("Retry-After delays the next attempt, at all nodes after a 429", async (t) => {
-  const nodes = [await node(t, problem(429, "queue-full", {}, { "retry-after": "1" }), posted), await node(t, posted)];
-  await ledgerOf(nodes).transfer(ORDER);
-  const [first, second] = nodes.flatMap(({ requests }) => requests);
-  assert.ok(second.at - first.at >= 990);
-  const closed = await node(t, json(503, {}, { "retry-after": new Date(Date.now() + 3_600_000).toUTCString() }));
-  await ledgerOf([closed, await node(t, lost, lost, posted)]).transfer(ORDER);
-  assert.equal(closed.requests.length, 1);
+test("advice that names an address leads to no request there", async (t) => {
+  stopClock(t);
+  const outsider = await node(t, posted);
+  const advising: Step = (response, request) => posted(response.setHeader("bitnexus-node", "a").setHeader("bitnexus-prefer", outsider.url), request);
+  const ledger = ledgerOf([await node(t, advising), await node(t, advising)], { token: "secret" });
+  for (let calls = 0; calls < 4; calls++) await ledger.transfer(PAYMENT);
+  assert.equal(outsider.requests.length, 0);
+});
+
+test("BITNEXUS_INCARNATION applies unless an option overrides it or names another cluster", async (t) => {
+  t.after(() => ["BITNEXUS_CLUSTER_ID", "BITNEXUS_INCARNATION"].forEach((name) => delete process.env[name]));
+  const cases: [string, Partial<client.LedgerOptions>, string][] = [
+    ["", {}, RECOVERED],
+    [CLUSTER, {}, RECOVERED],
+    [CLUSTER, { cluster_id: undefined }, RECOVERED],
+    [CLUSTER, { incarnation: OTHER }, OTHER],
+    [OTHER, {}, CLUSTER],
+  ];
+  for (const [variable, options, expected] of cases) {
+    Object.assign(process.env, { BITNEXUS_CLUSTER_ID: variable, BITNEXUS_INCARNATION: RECOVERED });
+    const server = await node(t, posted);
+    await ledgerOf([server], options).transfer(ORDER);
+    assert.equal(server.requests[0].headers["bitnexus-incarnation"], expected);
+  }
+  process.env.BITNEXUS_CLUSTER_ID = "";
+  const recovered = await node(t, incarnations(RECOVERED, OTHER), incarnations(RECOVERED, OTHER), posted);
+  await assert.rejects(ledgerOf([recovered]).transfer(ORDER), client.ClusterMismatchError);
 });
 
 test("an abort has an unknown outcome only after a write was sent", async (t) => {
   let controller = new AbortController();
   const server = await node(t, () => controller.abort("stop"));
-  const ledger = ledgerOf([server], { timeout_ms: Infinity, attempt_timeout_ms: 60_000 });
+  const ledger = ledgerOf([server], { timeout_ms: Infinity, attempt_timeout_ms: Infinity });
   await assert.rejects(ledger.transfer(ORDER, { signal: controller.signal }), { name: "UnknownOutcomeError", id: "order-1", cause: "stop" });
   await assert.rejects(ledger.transfer(ORDER, { signal: controller.signal }), (reason) => reason === "stop");
   assert.equal(server.requests.length, 1);
@@ -269,6 +294,7 @@ test("an abort has an unknown outcome only after a write was sent", async (t) =>
 });
 
 test("the first node sets the pin, and the client follows only a recovery of that history", async (t) => {
+  stopClock(t);
   const first = await node(t, json(200, { cluster_id: CLUSTER, incarnation: CLUSTER }), incarnations(CLUSTER, RECOVERED));
   const second = await node(t, posted, incarnations(CLUSTER));
   const ledger = ledgerOf([first, second], { cluster_id: undefined });
@@ -301,6 +327,7 @@ test("a list continues after an empty page, and never goes back in time", async 
 });
 
 test("a stream resumes at another node after its last complete event", async (t) => {
+  stopClock(t);
   const first = await node(t, stream("id: 4\n\n"), stream(block(6) + block(9)), problem(410, "position-lost"));
   const second = await node(t, stream(block(5) + block(6) + block(8).slice(0, -5)), stream(block(8)));
   const indexes: number[] = [];
@@ -318,24 +345,23 @@ test("streams that keep ending without a block end the subscription", async (t) 
   await assert.rejects(ledger.events().next(), client.UnavailableError);
 });
 
-/** Returns a client whose first request for the pin times out, so that its next attempts overlap. Its clock then stops. */
-async function overlapping(t: TestContext, ...steps: Step[]) {
+/** Returns a client of a server that ignores the first request. The clock then jumps to the time of the second attempt, and stops. */
+async function overlapping(t: TestContext, step: Step) {
   let now = 0;
   t.mock.method(performance, "now", () => now);
-  const server = await node(t, () => (now = 400), json(200, { cluster_id: CLUSTER, incarnation: CLUSTER }), ...steps);
-  return new client.Ledger({ urls: [server.url], attempt_timeout_ms: 400, timeout_ms: 1200 });
+  return ledgerOf([await node(t, () => (now = 100), step)], { attempt_timeout_ms: 20 });
 }
 
 test("a rejection in a batch is not final while an overlapped attempt may record the operation", async (t) => {
   const results = [result("order-1", { status: "failed", problem: details(403, "forbidden") })];
-  const ledger = await overlapping(t, silent, json(200, { dry_run: false, results }));
+  const ledger = await overlapping(t, json(200, { dry_run: false, results }));
   const error = await ledger.batch([{ transfer: ORDER }]).catch((error) => error);
   assert.equal(error.outcomes[0].name, "UnknownOutcomeError");
 });
 
 test("the next call uses the connection that won an overlap", async (t) => {
   const sockets: unknown[] = [];
-  const ledger = await overlapping(t, silent, (response, request) => {
+  const ledger = await overlapping(t, (response, request) => {
     sockets.push(response.socket);
     posted(response, request);
   });

@@ -9,11 +9,13 @@ const HASH = "a".repeat(64);
 const PACKET_BYTES = 1500;
 const ERRORS: Record<string, string> = { UnknownOutcomeError: "unknown", UnavailableError: "unavailable", AccessError: "rejected" };
 
-interface State extends Partial<Record<"is_frozen" | "is_down" | "is_cut_off" | "is_leaderless", boolean>> {
+export interface State extends Partial<Record<"is_frozen" | "is_down" | "is_cut_off" | "is_leaderless" | "is_old", boolean>> {
   latencies_s?: number[];
   alarms?: string[];
+  prefer?: number[];
+  headers?: Record<string, string>;
   response_bytes?: number;
-  problem?: { status: number };
+  problem?: { status: number; [field: string]: unknown };
   until_s?: number;
   then?: State;
 }
@@ -35,13 +37,12 @@ export class Cluster {
   #bytesPerS?: number;
   #linkFreeAt = 0;
 
-  constructor(addresses = 3) {
+  constructor(addresses = 3, options: Partial<client.LedgerOptions> = {}) {
     Object.assign(globalThis, { setTimeout: this.#setTimeout, clearTimeout: (timer: never) => this.#timers.delete(timer) });
     performance.now = () => this.now;
     Math.random = () => 0.5;
-    Object.assign(timers, { setTimeout: this.#sleep });
     Object.assign(http, { request: this.#request });
-    this.#ledger = new client.Ledger({ urls: ["http://n0", "http://n1", "http://n2"].slice(0, addresses) });
+    this.#ledger = new client.Ledger({ urls: ["http://n0", "http://n1", "http://n2"].slice(0, addresses), ...options });
   }
 
   async play({ nodes, leader = this.#leader, bytes_per_s, calls = 1, for_s = 0, pause_s, sent_bytes, timeout_s = 30, abort_s }: Step = {}) {
@@ -104,7 +105,7 @@ export class Cluster {
     }
   }
 
-  readonly #request = (url: string, { path }: { path: string }) => {
+  readonly #request = (url: string, { method, path }: { method: string; path: string }) => {
     const [node, isCall] = [Number(url.at(-1)), path.includes("/ledger/")];
     let state = this.#nodes[node];
     while (this.now >= 1000 * (state.until_s ?? Infinity)) state = state.then ?? {};
@@ -129,8 +130,11 @@ export class Cluster {
       this.#open.delete(outgoing);
       const content = isCall
         ? (problem ?? { id: JSON.parse(uploaded).id, account: "ada", balance: "0.00", postings: [], memo: " ".repeat(response_bytes) })
-        : { node: `n${node}`, leader: state.is_leaderless ? null : `n${this.#leader}`, alarms, cluster_id: HASH, incarnation: HASH };
-      const response = Object.assign(new EventEmitter(), { statusCode: (isCall && problem?.status) || 200, headers: {} });
+        : { cluster_id: HASH, incarnation: HASH };
+      const isUnfit = node !== this.#leader && alarms?.some((alarm) => alarm.startsWith("SLOW"));
+      const prefer = state.prefer ?? (!state.is_leaderless && (method === "POST" || isUnfit) ? [this.#leader] : []);
+      const routing = state.is_old ? {} : { "bitnexus-node": `n${node}`, "bitnexus-prefer": prefer.map((other) => `n${other}`).join(", ") };
+      const response = Object.assign(new EventEmitter(), { statusCode: (isCall && problem?.status) || 200, headers: { ...routing, ...state.headers } });
       outgoing.emit("response", response);
       for await (const packet of this.#carry(JSON.stringify(content), outgoing)) response.emit("data", Buffer.from(packet));
       response.emit("end");
