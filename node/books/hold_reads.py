@@ -38,16 +38,13 @@ if TYPE_CHECKING:
     from bitnexus.consensus.accounts.results import AccountState, Decision
     from bitnexus.node.books.account_views import Recorded, Scope
     from bitnexus.node.books.date_reads import DateReader
-    from bitnexus.node.books.decision_reads import DecisionReader, Placed
+    from bitnexus.node.books.decision_reads import DecisionReader
     from bitnexus.node.books.decision_sets import DecisionSet
     from bitnexus.node.books.read_budget import Encoded
     from bitnexus.node.protocol.account_types import Transfer
 
-ENDED_HOLDS: Final = 20
-"""A search for incoming holds turns to the date index after this many outdated entries."""
 _STEP_HOLDS: Final = 25
-_STEP_WINDOWS: Final = 10
-_STEP_PLACES: Final = 2_000
+_STEP_WINDOWS: Final = 50
 _KEYS: Final = msgspec.json.Decoder(list[HoldKey] | None)
 
 
@@ -70,13 +67,37 @@ class HoldReader:
     ) -> tuple[Encoded, Place | None]:
         """Return an account's open holds, newest first, and the position to continue before.
 
-        The search goes backwards through the entries, and ends when no held amount is unexplained.
         A hold is listed at the entry that began to reserve the account's money for it. That is an
-        increase if the account is a source that gave nothing at first.
+        increase if the account is a source that gave nothing at first. The date index lists these
+        entries, so a page reads neither the captures nor the other entries between its holds.
         """
+        state = await self._decisions.state(name, index)
+        if state is None or not state.held:
+            return [], None
+        high, places = before or Place(index + 1, 0), None
+        if state.version > STEP_ROWS:
+            request = ReadHolds(index, (name, state.version), high, limit + 1)
+            places = await self._dates.indexed(request, PLACES)
+        if places is None:
+            return await self._scan_outgoing(name, index, high, limit, scope)
+        holds: Encoded = []
+        budget, listed = search_budget(), self._decisions.read(ACCOUNT + name, places[:limit])
+        async with aclosing(in_sets(self._decisions, listed, limit, budget)) as rows:
+            async for _, recorded, related in rows:
+                await charge(ENTRY_BYTES)
+                newest = await related.newest_follow_up(recorded, index, _open_hold_id)
+                holds.append(budget.encode(await _hold_view(recorded, newest, related, scope)))
+                if budget.is_spent:
+                    break
+        return holds, places[len(holds) - 1] if len(places) > len(holds) else None
+
+    async def _scan_outgoing(
+        self, name: str, index: int, high: Place, limit: int, scope: Scope
+    ) -> tuple[Encoded, Place | None]:
+        """Search the entries before `high` backwards, until no held amount is unexplained."""
         holds: dict[bytes, msgspec.Raw] = {}
         unexplained, budget = None, search_budget()
-        listed = self._hold_entries(name, index, before or Place(index + 1, 0))
+        listed = self._decisions.listed(ACCOUNT + name, Place(0, 0), high, is_down=True)
         async with aclosing(in_sets(self._decisions, listed, limit, budget)) as rows:
             async for place, recorded, related in rows:
                 state, decision = state_in(recorded, name), recorded.decision
@@ -94,12 +115,7 @@ class HoldReader:
                             0 < units == _reserved(remainder_of(decision, change), state)
                         )
                         if is_first and _reserved(remainder_of(decision, current), state):
-                            hold = (
-                                recorded
-                                if is_hold(decision)
-                                else await related.known_source(decision)
-                            )
-                            view = transfer_view(hold, scope, newest.decision if newest else None)
+                            view = await _hold_view(recorded, newest, related, scope)
                             holds[change.transfer] = budget.encode(view)
                 if unexplained == 0:
                     break
@@ -107,62 +123,33 @@ class HoldReader:
                     return list(holds.values()), place
         return list(holds.values()), None
 
-    async def _hold_entries(self, name: str, index: int, high: Place) -> AsyncGenerator[Placed]:
-        """Yield the entries before `high` that may belong to an open hold, newest first.
-
-        The date index lists these entries, so an old hold needs no scan of all later entries.
-        """
-        state = await self._decisions.state(name, index)
-        if state is None or not state.held:
-            return
-        while state.version > STEP_ROWS:
-            request = ReadHolds(index, (name, state.version), high, _STEP_PLACES)
-            if (places := await self._dates.indexed(request, PLACES)) is None:
-                break
-            async for placed in self._decisions.read(ACCOUNT + name, places):
-                yield placed
-            if len(places) < _STEP_PLACES:
-                return
-            high = places[-1]
-        listed = self._decisions.listed(ACCOUNT + name, Place(0, 0), high, is_down=True)
-        async with aclosing(listed):
-            async for place, recorded in listed:
-                yield place, recorded
-                if not state_in(recorded, name).held:
-                    return
-
     async def incoming(
         self, name: str, index: int, *, after: IncomingKey | None, limit: int, scope: Scope
     ) -> tuple[Encoded, IncomingKey | None]:
         """Return the open holds that credit an account, and the key to continue after.
 
-        A hold is listed at the newest decision that has changed it. The search skips the windows of
-        deadlines that have passed. The other windows also have the holds that ended early, which
-        only the date index can skip.
+        A hold is listed at the newest decision that has changed it, and the date index lists these
+        decisions. Without that index, the search reads each window of deadlines that has not
+        passed, including the holds that ended early.
         """
         now_us = (await self._decisions.queries.block(index)).timestamp_us
         first = IncomingKey(now_us >> DEADLINE_SHIFT, Place(0, 0))
-        last_window = now_us + MAX_HOLD_S * 10**6 >> DEADLINE_SHIFT
-        holds: Encoded = []
-        budget, ended, keys = search_budget(), 0, None
         key = max(after or first, first)
-        scanned = self._in_windows(name, index, key, last_window)
-        listed = in_sets(self._decisions, scanned, min(limit, _STEP_HOLDS), budget)
-        try:
-            while found := await anext(listed, None):
-                key, recorded, related = found
+        request = ReadIncoming(index, name, (key.window, *key.place), limit)
+        if (keys := await self._dates.indexed(request, _KEYS)) is None:
+            last_window = now_us + MAX_HOLD_S * 10**6 >> DEADLINE_SHIFT
+            listed, expected = self._in_windows(name, index, key, last_window), _STEP_HOLDS
+        else:
+            listed, expected = self._at_keys(name, keys), limit
+        holds: Encoded = []
+        budget = search_budget()
+        async with aclosing(in_sets(self._decisions, listed, min(limit, expected), budget)) as rows:
+            async for key, recorded, related in rows:
                 view = await self._incoming_view(name, recorded, related, index, scope)
                 if view is not None:
                     holds.append(budget.encode(view))
                 if len(holds) == limit or budget.is_spent:
                     return holds, key
-                if view is None and (ended := ended + 1) == ENDED_HOLDS:
-                    request = ReadIncoming(index, name, (key.window, *key.place), limit)
-                    if (keys := await self._dates.indexed(request, _KEYS)) is not None:
-                        await listed.aclose()
-                        listed = in_sets(self._decisions, self._at_keys(name, keys), limit, budget)
-        finally:
-            await listed.aclose()
         return holds, key if keys and len(keys) == limit else None
 
     async def _in_windows(
@@ -171,10 +158,12 @@ class HoldReader:
         for window in range(start.window, last_window + 1):
             low = start.place if window == start.window else Place(0, 0)
             subject = incoming_subject(name, window << DEADLINE_SHIFT)
-            async for place, recorded in self._decisions.listed(
-                subject, low, Place(index + 1, 0), _STEP_HOLDS
-            ):
-                yield IncomingKey(window, place), recorded
+            # Most windows are empty, and this lookup is cheaper than an empty list.
+            if self._decisions.queries.listed(subject, after=low, limit=1, newest_first=False):
+                async for place, recorded in self._decisions.listed(
+                    subject, low, Place(index + 1, 0), _STEP_HOLDS
+                ):
+                    yield IncomingKey(window, place), recorded
             if window % _STEP_WINDOWS == 0:
                 await asyncio.sleep(0)
 
@@ -204,6 +193,14 @@ class HoldReader:
         # The index lists positive postings, which other postings can cancel.
         is_credited = any(one.account == name and one.amount > 0 for one in view.remaining)
         return view if is_credited else None
+
+
+async def _hold_view(
+    recorded: Recorded, newest: Recorded | None, related: DecisionSet, scope: Scope
+) -> Transfer:
+    """Convert the hold that `recorded` has opened or increased, as `newest` has left it."""
+    hold = recorded if is_hold(recorded.decision) else await related.known_source(recorded.decision)
+    return transfer_view(hold, scope, newest.decision if newest else None)
 
 
 def _open_hold_id(decision: Decision) -> bytes | None:

@@ -2,7 +2,6 @@
 
 import pytest
 
-from bitnexus.node.books import hold_reads
 from bitnexus.node.index import date_handle
 
 
@@ -13,5 +12,4 @@ def always_indexed():
         patch.setattr(date_handle, "MIN_CHAIN_BYTES", 0)
         patch.setattr(date_handle, "POLL_S", 0.05)
         patch.setattr(date_handle, "WAIT_S", 600)
-        patch.setattr(hold_reads, "ENDED_HOLDS", 2)
         yield

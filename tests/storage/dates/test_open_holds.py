@@ -34,7 +34,9 @@ def test_the_id_tree_equals_a_dictionary_and_leaves_no_node_behind(store, monkey
     for kept_share in [0.9] * 40 + [0.1] * 80 + [0.9] * 20 + [0]:
         ids = {chance.randbytes(1) for _ in range(chance.choice([1, 5, 60]))}
         root = id_tree.update(store, root, sorted(ids if kept_share else model), change)
-        assert [model[key] for key in sorted(model)] == list(id_tree.values(store, root))
+        for after in (b"", chance.randbytes(1)):
+            expected = sorted(item for item in model.items() if item[0] > after)
+            assert expected == list(id_tree.items_after(store, root, after))
         wanted = sorted({chance.randbytes(1) for _ in range(30)})
         assert sorted(model.keys() & wanted) == list(id_tree.find(store, root, wanted))
     assert (b"", 0) == (root, unsaved_bytes(store))
@@ -51,23 +53,37 @@ def test_a_lookup_or_a_change_of_one_id_touches_one_path(store):
     assert unsaved_bytes(store) < 10_000
 
 
-def test_incoming_holds_equal_a_dictionary(store):
+def test_incoming_holds_equal_a_dictionary(store, monkeypatch):
+    monkeypatch.setattr(id_tree, "NODE_ITEMS", 8)
     chance, model, incoming = Random(3), {}, IncomingHolds(store)
     for index in range(1, 300):
         for position in range(chance.choice([1, 2, 30])):
-            hold_id, payees = chance.randbytes(1), chance.choice([[], ["ada"], ["bob"]])
-            incoming.changes.append((hold_id, (7, index, position), payees))
+            hold_id, payees = chance.randbytes(1), chance.choice([[], ["ada"], ["adam", "ad"]])
+            incoming.add(hold_id, (7, index, position), payees)
             model[hold_id] = (7, index, position), payees
         if chance.random() < 0.7:
             incoming.merge()
         expected = sorted(key for key, payees in model.values() if "ada" in payees)
         assert expected == incoming.keys("ada", index, (0, 0, 0), 999)
+        for after in expected[:1]:
+            assert expected[1:4] == incoming.keys("ada", index, after, 3)
+
+
+def test_a_list_of_incoming_holds_reads_one_path_among_the_holds_of_other_payees(store):
+    chance, incoming = Random(5), IncomingHolds(store)
+    for position in range(5_000):
+        incoming.add(chance.randbytes(16), (7, 1, position), [f"shop:{position % 50}"])
+    incoming.merge()
+    store.reads = 0
+    assert [] == incoming.keys("shop:2x", 1, (0, 0, 0), 100)
+    assert store.reads <= 4
 
 
 def test_saves_of_incoming_holds_do_not_rewrite_the_older_holds(store):
     chance, incoming, written = Random(4), IncomingHolds(store), []
     for index, count in enumerate([20_000] + [200] * 20):
-        incoming.changes += [(chance.randbytes(16), (7, index, n), ["ada"]) for n in range(count)]
+        for position in range(count):
+            incoming.add(chance.randbytes(16), (7, index, position), ["ada"])
         incoming.merge()
         written.append(unsaved_bytes(store))
         store.save()
