@@ -229,8 +229,12 @@ class StatementVerifier:
         self._last = page, anchor, signer
         if self._short is not None:
             self._short.start_page(page, anchor)
+        checked: dict[tuple[object, ...], Block] = {}
         for number, each in enumerate(page.blocks):
-            block = anchor.check_block(f"blocks[{number}]", each)
+            sealed = each.index, each.header, each.signature, *each.history_path
+            if sealed not in checked:  # entries in date order can return to a block
+                checked[sealed] = anchor.check_block(f"blocks[{number}]", each)
+            block = checked[sealed]
             for place, given in enumerate(each.entries):
                 field = f"blocks[{number}].entries[{place}]"
                 disclosed = check_disclosure(field, given, block)

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from bitnexus import OutcomeError, PolicyError, ProofError
-from bitnexus.node.proofs import make
+from bitnexus.node.proofs import disclosure, make
 from bitnexus.node.proofs.decisions import OUTCOMES
 from tests.node.proofs.bank import lines, run, time_of, vectors
 from tests.node.proofs.tampering import (
@@ -173,8 +173,10 @@ def test_page_ends_at_its_size_limit(monkeypatch, limit):
 
 def test_page_reads_each_block_once(monkeypatch):
     hashed = []
-    tree = make.BlockTree
-    monkeypatch.setattr(make, "BlockTree", lambda block: hashed.append(block.index) or tree(block))
+    levels_of = disclosure._levels_of
+    monkeypatch.setattr(
+        disclosure, "_levels_of", lambda block: hashed.append(block.index) or levels_of(block)
+    )
     BANK.statement("ada")
     assert [2, 3, 4, 5, 6, 7] == hashed
 

@@ -1,17 +1,30 @@
 """The Python verifier and the command line on short statement proofs."""
 
+import asyncio
 import json
 import re
+from unittest.mock import patch
 
+import msgspec
 import pytest
 
 from bitnexus import ProofError
 from bitnexus.cluster.errors import ExitCode
+from bitnexus.node.proofs import disclosure
+from bitnexus.node.proofs.anchor import Anchor
+from bitnexus.node.proofs.make import DatedPeriod, StatementQuery
+from bitnexus.node.protocol.input.operations import open_operation
 from tests.browser.proof_cases import VECTORS
 from tests.node.cli_stage import run
-from tests.node.proofs.bank import lines
+from tests.node.proofs.bank import Bank, lines, pay
 from tests.node.proofs.payments_bank import by_date
-from tests.node.proofs.short_cases import RESERVING, short, tampered_short_proofs, vectors
+from tests.node.proofs.short_cases import (
+    RESERVING,
+    short,
+    tampered_short_proofs,
+    true_period,
+    vectors,
+)
 from tests.node.proofs.tampering import BACKDATED, DATED, INFLATED, LATE_COUNTS, NOVEMBER
 from tests.support.own_cluster import trusting, verify_decision, verify_statement
 
@@ -28,6 +41,33 @@ def test_tampered_proof_is_rejected(name):
     with pytest.raises(ProofError) as caught:
         verify_statement(text, cluster_id=DATED.cluster_id)
     assert field == caught.value.field
+
+
+@pytest.mark.parametrize(("kept_bytes", "hashed"), [(1 << 20, 2), (1_000, 4)])
+def test_entries_that_alternate_between_blocks_hash_and_verify_each_block_once(
+    monkeypatch, kept_bytes, hashed
+):
+    bank = Bank()
+    bank.decide(**{name: open_operation(name, currency="EUR", floor=None) for name in ("ada", "b")})
+    for block in "xy":
+        days = (f"2025-11-{day:02}" for day in range(1, 21))
+        bank.decide(**{block + day: pay(block + day, "b", "ada", "1", date=day) for day in days})
+    query = StatementQuery("ada", len(bank.blocks), None, dates=DatedPeriod(*NOVEMBER))
+    period, builder = true_period(bank, *NOVEMBER), bank.builder()
+    monkeypatch.setattr(disclosure, "KEPT_TREE_BYTES", kept_bytes)
+    with patch.object(disclosure, "_levels_of", wraps=disclosure._levels_of) as hash_block:
+        pages = [asyncio.run(builder.short_statement(query, period)) for _ in range(2)]
+    assert hashed == hash_block.call_count
+    assert pages[0] == pages[1]
+    with patch.object(
+        Anchor, "check_block", autospec=True, side_effect=Anchor.check_block
+    ) as check:
+        assert 40 == len(verify_statement(msgspec.json.encode(pages[0])).entries)
+    assert 2 == check.call_count
+    page = msgspec.to_builtins(pages[0])
+    page["blocks"][2]["signature"] = page["blocks"][1]["signature"]
+    with pytest.raises(ProofError, match=r"blocks\[2\]"):
+        verify_statement(lines([page]))
 
 
 def test_whole_history_exposes_a_false_note_at_the_same_head():
