@@ -8,7 +8,7 @@ that reserved money. `node/web/marks.js` follows the same rules:
   account's money. The ledger checks no other keys, and a client can name any other account.
 - An entry has the group tags of all its steps.
 
-Statements lack originals, groups and keys, so the tags come from the blocks that can have them.
+Events lack the keys of accounts and the fields of updates, so the tags come from stored blocks.
 hledger matches a part of a tag's name, so no name here may contain the name of another tag.
 """
 
@@ -40,12 +40,10 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.accounts.results import AccountState, Decision
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Account, PeriodLock, Statement
     from bitnexus.node.protocol.shapes import BlockDetail
 
     Tags = list[tuple[str, str]]
 
-_ENTRIES_PER_PAGE: Final = 1_000
 _CONCURRENT_BLOCKS: Final = 16
 _SMALL_BLOCK_TRANSACTIONS: Final = 64
 """Larger blocks are read one at a time, because several could time out on a slow link."""
@@ -62,47 +60,26 @@ class _Hold:
 
 
 class Approvals:
-    """Selects blocks while the statements are read, and then derives the tags from the blocks."""
+    """Selects blocks while the events are read, and then derives the tags from the blocks."""
 
-    def __init__(self, ledger: LedgerClient, locks: Iterable[PeriodLock], index: int) -> None:
-        """The journal ends with block `index`."""
-        self.blocks = {lock.index for lock in locks if lock.group and lock.index <= index}
+    def __init__(self, ledger: LedgerClient) -> None:
+        self.blocks: set[int] = set()
         self._ledger = ledger
-        self._index = index
-        self._row_count = 0
         self._large_blocks: set[int] = set()
         self._holds: dict[bytes, _Hold] = {}
 
-    def add(self, page: Statement) -> None:
-        """Select the blocks of a statement's follow-ups and signed transfers."""
-        self._row_count += len(page.rows)
-        for row in page.rows:
-            if row.signers or row.kind in _FOLLOW_UPS:
-                self.blocks.add(row.index)
-            if row.position >= _SMALL_BLOCK_TRANSACTIONS:
-                self._large_blocks.add(row.index)
-
-    async def add_updates(self, account: Account) -> None:
-        """Select the blocks of an account's updates, after `add` has received its statement."""
-        updates = account.version - 1 - self._row_count  # version 1 is the opening
-        self._row_count = 0
-        after = None
-        while updates > 0:
-            page = await self._ledger.entries_page(
-                account.account,
-                consistency="local",
-                min_index=self._index,
-                limit=_ENTRIES_PER_PAGE,
-                after=after,
-            )
-            for entry in page.entries:
-                if entry.kind == "update" and entry.index <= self._index:
-                    self.blocks.add(entry.index)
-                    updates -= 1
-                    if entry.position >= _SMALL_BLOCK_TRANSACTIONS:
-                        self._large_blocks.add(entry.index)
-            if (after := page.next) is None:
-                break
+    def add(self, block: BlockDetail) -> None:
+        """Select a block if one of its transfers can get a tag."""
+        has_controls = bool(block.locks) or any(account.version > 1 for account in block.accounts)
+        for transfer in block.transfers:
+            is_grouped = has_controls and transfer.group
+            if not transfer.reason and (
+                transfer.signers or transfer.kind in _FOLLOW_UPS or is_grouped
+            ):
+                self.blocks.add(block.index)
+                if block.transaction_count > _SMALL_BLOCK_TRANSACTIONS:
+                    self._large_blocks.add(block.index)
+                return
 
     async def read_blocks(self) -> AsyncIterator[BlockDetail]:
         """Yield the selected blocks in ascending order."""

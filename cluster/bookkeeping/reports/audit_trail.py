@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from bitnexus.cluster.bookkeeping.reports.authors import Authors
-    from bitnexus.node.protocol.account_types import PeriodLock, StatementRow
+    from bitnexus.node.protocol.account_types import PeriodLock, Transfer
 
 
 class AuditTrail:
@@ -24,20 +24,22 @@ class AuditTrail:
         """The latest day that the first n locks covered, even if a later lock reopened it."""
         self._logged = logged
 
-    def tags(self, row: StatementRow) -> list[tuple[str, str]]:
-        """Return the tags of a transfer in a statement whose time zone is UTC."""
-        tags = [("recorded", row.recorded)]
-        if (days := (recording_day(row) - row.booking_date).days) > 0:
+    def tags(self, transfer: Transfer) -> list[tuple[str, str]]:
+        """Return the tags of an accepted transfer."""
+        recorded = recording_time(transfer)
+        tags = [("recorded", recorded.isoformat(timespec="seconds"))]
+        if (days := (recorded.date() - transfer.booking_date).days) > 0:
             tags.append(("backdated", str(days)))
-        locked = self._ever_locked[bisect_left(self._lock_places, (row.index, row.position))]
-        if row.date <= locked:
+        place = transfer.index, transfer.position
+        locked = self._ever_locked[bisect_left(self._lock_places, place)]
+        if transfer.date <= locked:
             tags.append(("after-lock", locked))
-        tags += [("signer", key) for key in row.signers]
-        if row.author:
-            return [*tags, ("author", row.author)]
-        return tags + self._logged.tags(str(row.transfer), row.index)
+        tags += [("signer", key) for key in transfer.signers]
+        if transfer.author:
+            return [*tags, ("author", transfer.author)]
+        return tags + self._logged.tags(transfer.id, transfer.index)
 
 
-def recording_day(row: StatementRow) -> dt.date:
-    """Return the day on which a transfer was recorded, in its statement's time zone."""
-    return dt.datetime.fromisoformat(row.recorded).date()
+def recording_time(transfer: Transfer) -> dt.datetime:
+    """Return the time at which a transfer was recorded, in UTC."""
+    return dt.datetime.fromisoformat(transfer.timestamp)

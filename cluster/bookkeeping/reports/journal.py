@@ -1,27 +1,30 @@
 """Writes the ledger as a journal for hledger (https://hledger.org/hledger.html#journal).
 
-Each posting asserts the running balance that the node computed by booking date, and a last entry
-asserts the recorded balances. The format has no quoting, so characters that it would interpret are
-percent-encoded. Postings are sorted in a temporary database, so memory does not limit their number.
+Each posting asserts the running balance by booking date, and a last entry asserts the balances that
+the node reports. The format has no quoting, so characters that it would interpret are
+percent-encoded. A temporary database sorts the transfers, so memory does not limit their number.
 """
 
 from __future__ import annotations
 
 import re
 import sqlite3
-from itertools import groupby
+from decimal import Decimal
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.bookkeeping.reports.audit_trail import recording_day
+import msgspec
+
+from bitnexus.cluster.bookkeeping.reports.audit_trail import recording_time
 from bitnexus.node.protocol.amounts import EXACT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from decimal import Decimal
+    from collections.abc import Iterable, Iterator
 
     from bitnexus.cluster.bookkeeping.reports.audit_trail import AuditTrail
-    from bitnexus.node.protocol.account_types import Statement, StatementRow, TrialBalance
+    from bitnexus.node.protocol.account_types import Transfer, TrialBalance
 
+_CHANGES: Final = msgspec.msgpack.Decoder(list[tuple[int, Decimal]])
+_MOVING_KINDS: Final = frozenset({"transfer", "capture", "reverse"})
 _ALWAYS: Final = r"%(?=[0-9A-Fa-f]{2})|[^\S ]|[\x00-\x1f\x7f-\x9f]|^ | \Z"
 _IN_ACCOUNT: Final = re.compile(_ALWAYS + r"|;|(?<= ) |^[(\[*!#:]|:(?=:|\Z)")
 _IN_MEMO: Final = re.compile(_ALWAYS + r"|[;|]")
@@ -38,7 +41,7 @@ _IMITATION: Final = re.compile(
 
 
 class Journal:
-    """Collects the statements of all accounts, and writes their transfers by booking date."""
+    """Collects all transfers up to the block of `balances`, and writes them by booking date."""
 
     def __init__(
         self, balances: TrialBalance, trail: AuditTrail | None = None, *, is_mirrored: bool = False
@@ -47,36 +50,37 @@ class Journal:
         self.count = 0
         """How many transfers `entries` has yielded."""
         self._balances, self._trail, self._is_mirrored = balances, trail, is_mirrored
-        self._postings = sqlite3.connect("")  # a temporary file
-        self._postings.execute(
-            "CREATE TABLE postings (date, block, position, heading, line, has_author)"
-        )
-        self._postings.execute(
-            "CREATE TABLE tags (block, position, text, UNIQUE (block, position))"
+        self._numbers = {row.account: number for number, row in enumerate(balances.accounts)}
+        self._database = sqlite3.connect("")  # a temporary file
+        self._database.executescript(
+            "CREATE TABLE transfers"
+            " (date, block, position, id, heading, own_tags, audit_tags, changes, has_author);"
+            "CREATE TABLE reversals (id PRIMARY KEY, reversal);"
+            "CREATE TABLE tags (block, position, text, UNIQUE (block, position));"
         )
 
-    def add(self, page: Statement) -> None:
-        """Add a page of a statement by booking date. Holds move no money and are omitted."""
-        name = self._text(_IN_ACCOUNT, page.account)
-        for one in page.rows:
-            if one.amount:
-                tags = self._trail.tags(one) if self._trail else []
-                amount, balance = self._signed(one.amount), self._signed(one.balance)
-                line = _posting(name, f"{amount:f}", balance, one.currency)
-                row = one.date, one.index, one.position, self._heading(one, tags), line
-                self._postings.execute(
-                    "INSERT INTO postings VALUES (?, ?, ?, ?, ?, ?)", (*row, "author" in dict(tags))
-                )
+    def add(self, transfers: Iterable[Transfer]) -> None:
+        """Add transfers in any order. Declines and holds move no money and are omitted."""
+        rows, reversals = [], []
+        for transfer in transfers:
+            if transfer.reason or transfer.kind not in _MOVING_KINDS:
+                continue
+            if transfer.original_after and transfer.original_after.status == "reversed":
+                reversals.append((transfer.original, transfer.id))
+            if changes := self._changes(transfer):
+                rows.append(self._row(transfer, changes))
+        self._database.executemany("INSERT INTO transfers VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
+        self._database.executemany("INSERT INTO reversals VALUES (?, ?)", reversals)
 
     def add_tags(self, index: int, position: int, tags: list[tuple[str, str]]) -> None:
-        """Put tags before those that the audit trail gives to a transfer, once per transfer."""
-        text = "".join(f"{name}: {self._text(_IN_TAG, value)}, " for name, value in tags)
-        self._postings.execute("INSERT INTO tags VALUES (?, ?, ?)", (index, position, text))
+        """Put tags before all other tags of a transfer, once per transfer."""
+        row = index, position, self._tags_text(tags)
+        self._database.execute("INSERT INTO tags VALUES (?, ?, ?)", row)
 
     def count_without_author(self) -> int:
         """Return how many transfers lack the tag `author`."""
-        transfers = "SELECT DISTINCT block, position FROM postings WHERE NOT has_author"
-        return sum(1 for _ in self._postings.execute(transfers))
+        rows = self._database.execute("SELECT count(*) FROM transfers WHERE NOT has_author")
+        return int(rows.fetchone()[0])
 
     def entries(self) -> Iterator[str]:
         """Yield the text of the journal in pieces."""
@@ -93,15 +97,22 @@ class Journal:
             yield f"commodity 1000.{'0' * count} {_commodity(currency)}\n"
         yield from (f"account {name}\n" for name in names)
         last = None
-        rows = self._postings.execute(
-            # With an audit trail, a heading has one semicolon, which starts its tags.
-            "SELECT date, block, position, replace(heading, '; ', '; ' || coalesce(text, '')), line"
-            " FROM postings LEFT JOIN tags USING (block, position)"
-            " ORDER BY date, block, position, postings.rowid"
+        running = [Decimal(0)] * len(accounts)
+        rows = self._database.execute(
+            "SELECT date, heading, changes, text, own_tags, 'reversed-by: ' || reversal, audit_tags"
+            " FROM transfers LEFT JOIN reversals USING (id) LEFT JOIN tags USING (block, position)"
+            " ORDER BY date, block, position"
         )
-        for (last, _, _, heading), lines in groupby(rows, key=lambda row: row[:4]):
+        for last, heading, changes, *tags in rows:
             self.count += 1
-            yield f"\n{last}{heading}\n{''.join(row[4] for row in lines)}"
+            comment = ", ".join(filter(None, tags))
+            text = f"\n{last}{heading}  ; {comment}\n" if comment else f"\n{last}{heading}\n"
+            for number, amount in _CHANGES.decode(changes):
+                running[number] = EXACT.add(running[number], amount)
+                text += _posting(
+                    names[number], f"{amount:f}", running[number], accounts[number].currency
+                )
+            yield text
         if last is not None:
             yield f"\n{last} * Balances as of block {self._balances.read_index}\n"
             for name, one in zip(names, accounts, strict=True):
@@ -109,22 +120,39 @@ class Journal:
 
     def close(self) -> None:
         """Delete the temporary database."""
-        self._postings.close()
+        self._database.close()
 
-    def _heading(self, row: StatementRow, audit_tags: list[tuple[str, str]]) -> str:
-        """Format the first line after the date. After the id, any memo is plain text."""
-        tags = [
-            ("reference", row.reference),
-            ("kind", None if row.kind == "transfer" else row.kind),
-            ("reversed-by", row.ended_by),
-            *audit_tags,
-        ]
-        comment = ", ".join(f"{name}: {self._text(_IN_TAG, text)}" for name, text in tags if text)
-        second_date = f"={recording_day(row)}" if self._trail else ""
-        heading = (
-            f"{second_date} * ({row.transfer}) {self._text(_IN_MEMO, row.memo or '')}".rstrip()
+    def _changes(self, transfer: Transfer) -> list[tuple[int, Decimal]]:
+        """Return the numbers of the accounts whose balances changed, with the signed amounts."""
+        amounts: dict[str, Decimal] = {}
+        for posting in transfer.postings:
+            amounts[posting.account] = EXACT.add(amounts.get(posting.account, 0), posting.amount)
+        return sorted(
+            (self._numbers[name], self._signed(amount))
+            for name, amount in amounts.items()
+            if amount
         )
-        return f"{heading}  ; {comment}" if comment else heading
+
+    def _row(self, transfer: Transfer, changes: list[tuple[int, Decimal]]) -> tuple[object, ...]:
+        """Return a row of `transfers`. After the id, any memo is plain text."""
+        second_date = f"={recording_time(transfer).date()}" if self._trail else ""
+        heading = f"{second_date} * ({transfer.id}) {self._text(_IN_MEMO, transfer.memo or '')}"
+        kind = "" if transfer.kind == "transfer" else transfer.kind
+        audit_tags = self._trail.tags(transfer) if self._trail else []
+        return (
+            transfer.date,
+            transfer.index,
+            transfer.position,
+            transfer.id,
+            heading.rstrip(),
+            self._tags_text([("reference", transfer.reference or ""), ("kind", kind)]),
+            self._tags_text(audit_tags),
+            msgspec.msgpack.encode(changes),
+            "author" in dict(audit_tags),
+        )
+
+    def _tags_text(self, tags: list[tuple[str, str]]) -> str:
+        return ", ".join([f"{name}: {self._text(_IN_TAG, text)}" for name, text in tags if text])
 
     def _text(self, special: re.Pattern[str], text: str) -> str:
         text = _escaped(special, text)

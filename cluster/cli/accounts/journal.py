@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import aclosing, closing
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -15,7 +15,6 @@ from bitnexus.cluster.bookkeeping.reports.audit_trail import AuditTrail
 from bitnexus.cluster.bookkeeping.reports.authors import Authors
 from bitnexus.cluster.bookkeeping.reports.journal import Journal
 from bitnexus.cluster.cli.accounts.statement import OutputOption, new_output
-from bitnexus.cluster.cli.ledger_values import MAX_PAGE
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import naming, require_text_suffix
@@ -99,27 +98,33 @@ async def _write(
     if logged is not None:
         locks = [lock async for lock in ledger.period_locks()]
         trail = AuditTrail(locks, logged)
-        approvals = Approvals(ledger, locks, index)
+        approvals = Approvals(ledger)
     with (
         new_output(output) as stream,
         closing(Journal(balances, trail, is_mirrored=is_mirrored)) as books,
     ):
-        with progress_bar("read accounts", total=count) as move:
-            for number, one in enumerate(balances.accounts, 1):
-                async for page in ledger.statement(
-                    one.account, at_index=index, consistency="local", page_size=MAX_PAGE
-                ):
-                    books.add(page)
-                    if approvals is not None:
-                        approvals.add(page)
-                if approvals is not None:
-                    await approvals.add_updates(one)
-                move(number)
+        if count:
+            await _add_transfers(ledger, index, books, approvals)
         if approvals is not None:
             await _add_approvals(books, approvals)
         stream.writelines(map(str.encode, books.entries()))
         summary = {"accounts": count, "transfers": books.count, "read_index": index}
         return summary | ({"without_author": books.count_without_author()} if trail else {})
+
+
+async def _add_transfers(
+    ledger: LedgerClient, index: int, books: Journal, approvals: Approvals | None
+) -> None:
+    """Read the event stream up to block `index`, so that the number of accounts costs nothing."""
+    with progress_bar("read transfers", total=index) as move:
+        async with aclosing(ledger.events(1)) as blocks:
+            async for block in blocks:
+                books.add(block.transfers)
+                if approvals is not None:
+                    approvals.add(block)
+                move(block.index)
+                if block.index == index:
+                    return
 
 
 async def _add_approvals(books: Journal, approvals: Approvals) -> None:

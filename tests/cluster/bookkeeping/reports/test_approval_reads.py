@@ -25,12 +25,11 @@ async def test_only_small_blocks_are_read_concurrently():
         in_flight.remove(index)
         return index
 
-    approvals = Approvals(SimpleNamespace(block=block), [], 22)
-    rows = [
-        SimpleNamespace(index=index, position=position, kind="capture", signers=[])
-        for index, position in enumerate([0] * 20 + [999] * 2)
-    ]
-    approvals.add(SimpleNamespace(rows=rows))
+    approvals = Approvals(SimpleNamespace(block=block))
+    capture = SimpleNamespace(kind="capture", signers=[], reason=None)
+    for index, count in enumerate([1] * 20 + [1_000] * 2):
+        fields = {"transfers": [capture], "accounts": [], "locks": []}
+        approvals.add(SimpleNamespace(index=index, transaction_count=count, **fields))
     assert list(range(22)) == [index async for index in approvals.read_blocks()]
     assert [16] * 16 + [4] * 4 + [1] * 2 == list(company.values())
 
@@ -56,6 +55,6 @@ async def test_a_block_that_the_node_lacks_is_awaited(tmp_path):
 
         async with Client([server.url]) as ledger, asyncio.TaskGroup() as tasks:
             tasks.create_task(catch_up())
-            approvals = Approvals(ledger, [], index)
+            approvals = Approvals(ledger)
             approvals.blocks.add(index)
             assert [index] == [block.index async for block in approvals.read_blocks()]

@@ -66,3 +66,19 @@ def test_the_journal(balances, command, tmp_path):
     words = [require_program("hledger"), "-f", tmp_path / "all.journal", "print", "-O", "csv"]
     rows = csv.DictReader(subprocess.check_output(words, text=True).splitlines())
     assert balances == sums(rows, "amount")
+
+
+def test_the_journal_has_the_rows_and_running_balances_of_the_statements(balances, served, command):
+    postings = {name: [] for name in balances}
+    for entry in command("journal").stdout.split("\n\n")[2:-1]:
+        heading, *lines = entry.splitlines()
+        for name, amount, _, _, balance, _ in map(str.split, lines):
+            reversal = heading.partition("reversed-by: ")[2] or None
+            postings[name].append((heading.split()[2], amount, balance, reversal))
+    with served.ledger() as ledger:
+        for name, found in postings.items():
+            rows = (row for page in ledger.statement(name) for row in page.rows if row.amount)
+            assert found == [
+                (f"({row.transfer})", f"{row.amount:f}", f"{row.balance:f}", row.ended_by)
+                for row in rows
+            ]
