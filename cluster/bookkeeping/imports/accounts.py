@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.bookkeeping.imports.lookups import for_each
+from bitnexus.cluster.bookkeeping.imports.lookups import decline_of, in_batches
 from bitnexus.consensus.accounts.amounts import canonical_amount, to_units
 from bitnexus.consensus.currencies import DECIMALS
-from bitnexus.node.client.errors import NotFoundError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import AsyncIterator, Iterable
 
     from bitnexus.cluster.bookkeeping.imports.transfers import Row
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.protocol.account_types import Account
+    from bitnexus.node.protocol.input.operation_lists import OperationList
 
 NO_CURRENCY: Final = "UNKNOWN"
 """Stands in for a row's currency until the accounts are read."""
@@ -30,16 +30,21 @@ class ImportAccounts:
 
     async def read(self, ledger: LedgerClient, names: Iterable[str]) -> None:
         """Look up the accounts."""
-
-        async def look_up(name: str) -> None:
-            try:
-                self.existing[name] = await ledger.account(name)
-            except NotFoundError:
-                self.missing.append(name)
-
-        await for_each(names, look_up)
-        self.missing.sort()
+        wanted = sorted(names)
+        self.existing = await ledger.get_accounts(wanted)
+        self.missing = [name for name in wanted if name not in self.existing]
         self.currencies = {name: one.currency for name, one in self.existing.items()}
+
+    async def open_missing(self, ledger: LedgerClient, floor: str | None) -> AsyncIterator[str]:
+        """Open the missing accounts, and yield their names. Raises DeclinedError."""
+
+        def add(batch: OperationList, name: str) -> None:
+            batch.open_account(name, currency=self.currencies[name], floor=floor)
+
+        async for name, result in in_batches(ledger, self.missing, add):
+            if result.reason is not None:
+                raise decline_of(result)
+            yield name
 
     def currency_of(self, row: Row) -> str:
         """Return the currency of a row's accounts."""

@@ -6,19 +6,18 @@ option. Adding or omitting the option therefore never records a row twice.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from itertools import accumulate
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, TableError
-from bitnexus.cluster.bookkeeping.imports.lookups import for_each
 from bitnexus.cluster.bookkeeping.imports.series import series_key
-from bitnexus.cluster.bookkeeping.imports.transfers import latest_attempts, mark_of, read_attempt
-from bitnexus.node.client.errors import NotFoundError
+from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue
+from bitnexus.cluster.bookkeeping.imports.transfers import latest_attempts, mark_of, read_attempts
 from bitnexus.node.protocol.input.identifiers import IdSource, id_to_bytes
 from bitnexus.node.protocol.input.references import id_of_reference, is_uuid8
+from bitnexus.node.protocol.input.uuid7 import uuid_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -73,26 +72,30 @@ async def add_kept_attempts(
     resembles the row counts. If `is_kept`, a transfer that `--id-from id` recorded counts too.
     """
     spent: set[int] = set()
-
-    async def look_up(row: Row) -> None:
-        derived = attempts.get(row.line)
-        if row.id is None or _is_in_effect(derived):
-            return
-        with suppress(NotFoundError):
-            kept = await read_attempt(ledger, row.id, derived.number if derived else -1)
-            if is_kept or (mark_of(kept.transfer) and _resembles(row, kept.transfer)):
-                spent.add(row.line)
-                is_latest = derived is None or kept.transfer.index > derived.transfer.index
-                if is_latest or _is_in_effect(kept):
-                    attempts[row.line] = kept
-        key = series_key(id_of_reference(row.account, row.id))
-        if is_kept and key != row.key and not _is_in_effect(attempts.get(row.line)):
-            found = await latest_attempts(ledger, [msgspec.structs.replace(row, key=key)])
-            if _is_in_effect(found.get(row.line)):
-                spent.add(row.line)
-                attempts.update(found)
-
-    await for_each((row for row in rows if row.id), look_up)
+    keyed = [
+        (uuid_text(id_to_bytes(row.id)), row)
+        for row in rows
+        if row.id and not _is_in_effect(attempts.get(row.line))
+    ]
+    clues = {key: Clue(row.accounts, row.date, is_certain=False) for key, row in keyed}
+    found = await read_attempts(ledger, clues)
+    rekeyed = []
+    for key, row in keyed:
+        derived, kept = attempts.get(row.line), found.get(key)
+        if kept and (is_kept or (mark_of(kept.transfer) and _resembles(row, kept.transfer))):
+            spent.add(row.line)
+            is_latest = derived is None or kept.transfer.index > derived.transfer.index
+            if is_latest or _is_in_effect(kept):
+                attempts[row.line] = kept._replace(number=derived.number if derived else -1)
+        own_key = series_key(id_of_reference(row.account, row.id or ""))
+        if is_kept and own_key != row.key and not _is_in_effect(attempts.get(row.line)):
+            rekeyed.append(
+                msgspec.structs.replace(row, key=own_key, id=None, has_derived_key=False)
+            )
+    for line, attempt in (await latest_attempts(ledger, rekeyed)).items():
+        if _is_in_effect(attempt):
+            spent.add(line)
+            attempts[line] = attempt
     return spent
 
 

@@ -9,8 +9,8 @@ from uuid import UUID
 
 from bitnexus.cluster.bookkeeping.imports.former import match_former_readings
 from bitnexus.cluster.bookkeeping.imports.kept_ids import add_kept_attempts
-from bitnexus.cluster.bookkeeping.imports.lookups import for_each
 from bitnexus.cluster.bookkeeping.imports.matching import Match, Matches, doubt_undated
+from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue, existing_transfers
 from bitnexus.cluster.bookkeeping.imports.transfers import (
     Attempt,
     PostedEntries,
@@ -84,8 +84,10 @@ class TransferMatcher:
                 self.declined[row.line] = attempts[row.line]
                 continue
             self.reversed += transfer.status == "reversed"
-            match = posted.take(row.account, transfer.id) or Match(UUID(transfer.id).bytes)
             is_changed = (one.has_own_id or row.line in self.spent_ids) and not row.equals(transfer)
+            if is_changed:
+                await posted.complete(ledger, row.account)  # the transfer may have another payer
+            match = posted.take(row.account, transfer.id) or Match(UUID(transfer.id).bytes)
             (matches.conflicts if is_changed else matches.known)[row.line] = match
         if self._statement_of not in missing:
             await match_former_readings(ledger, self._table, self._scratch, self._rows, matches)
@@ -168,15 +170,9 @@ async def _match_in_transit(
             posted.in_transit(account, *(place := (row.other, row.date, row.amount)))
         ):
             lines[place].append(row.line)
-    foreign = set()
-
-    async def check_writer(transfer_id: str) -> None:
-        if is_from_other_statement(await ledger.get_transfer(transfer_id), account):
-            foreign.add(transfer_id)
-
-    await for_each(
-        {one for place in lines for one in posted.in_transit(account, *place)}, check_writer
-    )
+    near = {key: Clue([account]) for place in lines for key in posted.in_transit(account, *place)}
+    transfers = await existing_transfers(ledger, near)
+    foreign = {key for key in near if is_from_other_statement(transfers[key], account)}
     found: dict[int, Match] = {}
     for place in sorted(lines):
         ids = (one for one in posted.in_transit(account, *place) if one in foreign)

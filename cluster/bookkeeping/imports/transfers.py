@@ -7,11 +7,12 @@ declined, so each retry of a row uses that row's next key. So does a row whose i
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from datetime import date
 from decimal import Decimal
 from functools import lru_cache
-from itertools import count, islice
+from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
@@ -20,22 +21,28 @@ import msgspec
 from bitnexus.cluster.bookkeeping.imports.lookups import PAGE_SIZE, for_each
 from bitnexus.cluster.bookkeeping.imports.matching import Match
 from bitnexus.cluster.bookkeeping.imports.series import series_key
-from bitnexus.cluster.bookkeeping.imports.staging import normalized
+from bitnexus.cluster.bookkeeping.imports.staging import KEY_PREFIX, normalized
 from bitnexus.cluster.bookkeeping.imports.tables import ROLE_KEYS
+from bitnexus.cluster.bookkeeping.imports.transfer_lookup import (
+    LOOKUPS_PER_PAGE,
+    Clue,
+    existing_transfers,
+    get_transfers,
+)
 from bitnexus.consensus.accounts.operations import MAX_MEMO_BYTES
-from bitnexus.node.client.errors import NotFoundError
+from bitnexus.consensus.block import decode_transaction
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.protocol.input.account_requests import NewPosting, NewTransfer
 from bitnexus.node.protocol.input.operations import id_of_key
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 
     from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry
     from bitnexus.cluster.bookkeeping.imports.tables import Record, Table
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import StatementRow, Transfer
+    from bitnexus.node.protocol.account_types import Statement, StatementRow, Transfer
 
 OPENING_MEMO: Final = "Opening balance"
 """The start of the memo that marks a transfer as an opening balance."""
@@ -51,6 +58,9 @@ _REDATED_DAYS: Final = 7
 """How far a bank may move the date of an entry that keeps its id."""
 _COMPARED_TEXTS: Final = 100
 """With how many entries of its date and amount a row's text is compared."""
+_DERIVED_KEY: Final = re.compile(rf"{KEY_PREFIX}[0-9a-f]{{32}}:")
+_LOOKED_UP_ROWS: Final = 100_000
+"""How many rows `latest_attempts` keeps in memory."""
 _SHOWN_CHARACTERS: Final = 100
 _SHOWN_ROLES: Final = ("date", "memo", "reference", "debit", "credit", "amount", "currency")
 
@@ -75,12 +85,19 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
     fee: Decimal = Decimal(0)
     """What `fee_account` receives from `other`, in addition to `amount`."""
     fee_account: str | None = None
+    has_derived_key: bool = False
+    """Whether `key` depends on the row's account, date and amount."""
+    is_redated: bool = False
+    """Whether `key` depends on the date that an earlier version read, instead of `date`."""
 
     @classmethod
     def of(cls, entry: ImportEntry) -> Row:
         """Decode a row that was staged with `staged_record`."""
-        place = {"line": entry.line, "key": series_key(entry.id_bytes)}
-        return msgspec.convert(entry.as_new().payload | place, cls)
+        row = _ROW_DECODER.decode(decode_transaction(entry.raw).payload)
+        row.line = entry.line
+        row.key = series_key(entry.id_bytes)
+        row.has_derived_key = _DERIVED_KEY.match(entry.key or "") is not None
+        return row
 
     @property
     def accounts(self) -> list[str]:
@@ -104,6 +121,14 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
         if self.fee:
             return min(name for name, amount in self.changes.items() if amount < 0)
         return self.other if self.amount > 0 else self.account
+
+    @property
+    def clue(self) -> Clue:
+        """What all transfers under the row's keys have in common, whichever file recorded them."""
+        # Only a key that is made from the column `id` does not depend on the account.
+        has_account = self.amount and (self.has_derived_key or self.id is None)
+        accounts = (self.account, self.debited) if has_account else (self.debited,)
+        return Clue(accounts, self.date if self.has_derived_key and not self.is_redated else None)
 
     def transfer(self, currency: str, attempt: int = 0, mark: str = "") -> NewTransfer:
         """Return the transfer, after `attempt` earlier attempts were declined or undone."""
@@ -144,6 +169,9 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
         return f"{self.key}:{attempt}" if attempt else self.key
 
 
+_ROW_DECODER: Final = msgspec.msgpack.Decoder(Row)
+
+
 def staged_record(table: Table, record: Record, fee_account: str | None = None) -> Record:
     """Replace a record's payload with the fields of a `Row`.
 
@@ -160,6 +188,8 @@ def staged_record(table: Table, record: Record, fee_account: str | None = None) 
         fields |= {"memo": memo, "has_fallback_memo": True}
     if record.day is None:
         fields.pop("date", None)
+    if record.id_day not in {None, record.day}:
+        fields["is_redated"] = True
     fields |= {"account": record.user, "other": record.kind}
     if record.fee and fee_account not in {None, record.kind}:
         fields |= {"fee": f"{record.fee:f}", "fee_account": fee_account}
@@ -181,27 +211,35 @@ def mark_of(transfer: Transfer) -> str | None:
     return transfer.metadata.get(MARK_KEY) if isinstance(transfer.metadata, dict) else None
 
 
-async def read_attempt(ledger: LedgerClient, transfer_id: str, number: int) -> Attempt:
-    """Return the attempt with an id. Raises NotFoundError."""
-    transfer = await ledger.get_transfer(transfer_id)
-    reversal = transfer.ended_by and await ledger.get_transfer(transfer.ended_by)
-    return Attempt(number, transfer, bool(reversal and mark_of(reversal)))
+async def read_attempts(ledger: LedgerClient, clues: Mapping[str, Clue]) -> dict[str, Attempt]:
+    """Return the transfers with the given ids as first attempts, omitting the unused ids."""
+    transfers = await get_transfers(ledger, clues)
+    ended = {
+        transfer.ended_by: Clue(clues[key].accounts, is_certain=False)
+        for key, transfer in transfers.items()
+        if transfer.ended_by
+    }
+    reversals = await existing_transfers(ledger, ended)
+    undos = {key for key, reversal in reversals.items() if mark_of(reversal)}
+    return {key: Attempt(0, found, found.ended_by in undos) for key, found in transfers.items()}
 
 
 async def latest_attempts(ledger: LedgerClient, rows: Iterable[Row]) -> dict[int, Attempt]:
     """Look up each row's keys in turn. Return the attempts by line, omitting new rows."""
     found: dict[int, Attempt] = {}
-
-    async def look_up(row: Row) -> None:
-        for number in count():
-            try:
-                found[row.line] = last = await read_attempt(ledger, row.id_of(number), number)
-            except NotFoundError:
-                return
-            if last.transfer.status != "declined" and not last.is_undone:
-                return
-
-    await for_each(rows, look_up)
+    remaining = iter(rows)
+    while pending := list(islice(remaining, _LOOKED_UP_ROWS)):
+        number = 0
+        while pending:
+            keyed = [(row.id_of(number), row) for row in pending]
+            attempts = await read_attempts(ledger, {key: row.clue for key, row in keyed})
+            pending = []
+            for key, row in keyed:
+                if (attempt := attempts.get(key)) is not None:
+                    found[row.line] = attempt._replace(number=number)
+                    if attempt.transfer.status == "declined" or attempt.is_undone:
+                        pending.append(row)
+            number += 1
     return found
 
 
@@ -219,29 +257,68 @@ class _Posted(NamedTuple):
 class PostedEntries:
     """The entries of the file's accounts in the file's period that no row accounts for yet."""
 
-    def __init__(self, *, has_unique_references: bool) -> None:
+    def __init__(self, days: set[str], *, is_statement: bool, has_unique_references: bool) -> None:
+        """The period covers `days`, and for a statement also the days around them."""
+        since, until = min(days, default=None), max(days, default=None)
+        if since and until and (is_statement or has_unique_references):
+            margin = _REDATED_DAYS if has_unique_references else TRANSIT_DAYS
+            since, until = _shifted(since, -margin), _shifted(until, margin)
+        self._since, self._until = since, until
         self._has_unique_references = has_unique_references
+        self._added: set[tuple[str, str]] = set()
+        self._partial: set[str] = set()
+        """The payees that have only their entries with the file's payers."""
         self._entries: dict[tuple[str, str], _Posted] = {}
         """By account and transfer id."""
         self._near: defaultdict[tuple[str, str, Decimal], list[str]] = defaultdict(list)
         self._referenced: defaultdict[tuple[object, ...], list[str]] = defaultdict(list)
         """By account, reference, and either the date or the amount."""
 
-    async def read(
-        self, ledger: LedgerClient, accounts: Iterable[str], days: set[str], *, is_statement: bool
-    ) -> None:
-        """Read the entries of the accounts during `days`, and for a statement also around them."""
-        since, until = min(days, default=None), max(days, default=None)
-        if since and until and (is_statement or self._has_unique_references):
-            margin = _REDATED_DAYS if self._has_unique_references else TRANSIT_DAYS
-            since, until = _shifted(since, -margin), _shifted(until, margin)
+    async def read(self, ledger: LedgerClient, names: Iterable[str]) -> None:
+        """Add the entries of existing accounts."""
 
         async def scan(name: str) -> None:
-            async for page in ledger.statement(name, since=since, until=until, page_size=PAGE_SIZE):
+            async for page in self._pages(ledger, name):
                 for one in page.rows:
                     self._add(name, one)
 
-        await for_each(accounts, scan)
+        await for_each(names, scan)
+
+    async def read_list(self, ledger: LedgerClient, payers: set[str], payees: set[str]) -> None:
+        """Add the entries of existing payees with existing payers, and possibly other entries.
+
+        Only such an entry can match a row of a list by date and amount. It also appears in the
+        payer's statement, so a few payers replace the statements of many payees.
+        """
+        pages_left = len(payees) // LOOKUPS_PER_PAGE
+        if self._has_unique_references or 2 * len(payers) > len(payees) or not pages_left:
+            return await self.read(ledger, payees)
+        entries: list[tuple[str, StatementRow]] = []
+        unclear = payees & payers
+        for payer in payers:
+            async for page in self._pages(ledger, payer):
+                if page.next is not None and not (pages_left := pages_left - 1):
+                    return await self.read(ledger, payees)
+                for entry in page.rows:
+                    if len(entry.counterparties) > 1:
+                        unclear.update(payees.intersection(entry.counterparties))
+                    elif not payees.isdisjoint(entry.counterparties):
+                        entries.append((payer, entry))
+        entries.sort(key=lambda pair: (pair[1].date, pair[1].index, pair[1].position))
+        for payer, entry in entries:
+            if (payee := entry.counterparties[0]) not in unclear:
+                amount = entry.amount.copy_negate()
+                self._add(
+                    payee, msgspec.structs.replace(entry, amount=amount, counterparties=[payer])
+                )
+        self._partial = payees - unclear
+        return await self.read(ledger, unclear)
+
+    async def complete(self, ledger: LedgerClient, name: str) -> None:
+        """Add the entries of an account that `read_list` has omitted."""
+        if name in self._partial:
+            self._partial.remove(name)
+            await self.read(ledger, [name])
 
     def take(self, account: str, transfer_id: str) -> Match | None:
         """Account for the entry of a transfer, if there is such an entry."""
@@ -300,9 +377,15 @@ class PostedEntries:
         """Return the amounts of the remaining entries of a day."""
         return [one.amount for one in self._entries.values() if one.date == day]
 
+    def _pages(self, ledger: LedgerClient, name: str) -> AsyncIterator[Statement]:
+        return ledger.statement(name, since=self._since, until=self._until, page_size=PAGE_SIZE)
+
     def _add(self, account: str, row: StatementRow) -> None:
         if not row.amount or row.transfer is None or (row.memo or "").startswith(OPENING_MEMO):
             return
+        if (account, row.transfer) in self._added:
+            return
+        self._added.add((account, row.transfer))
         text = entry_text(row.date, row.amount, *row.counterparties[:1], row.memo)
         text += f" (block {row.index})"
         is_reversed = row.status == "reversed"

@@ -9,7 +9,6 @@ from __future__ import annotations
 import hashlib
 from collections import defaultdict
 from dataclasses import dataclass, field
-from decimal import Decimal
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -27,6 +26,7 @@ from bitnexus.node.protocol.amounts import EXACT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
+    from decimal import Decimal
 
     from bitnexus.cluster.bookkeeping.imports.balances import Period
     from bitnexus.cluster.bookkeeping.imports.transfers import Row
@@ -103,7 +103,7 @@ class Imported:
         has_rows = bool(self.targets or self.reversed)
         own: list[Target] = []
         others: defaultdict[str, list[Target]] = defaultdict(list)
-        async for page in ledger.statement(account, page_size=PAGE_SIZE):
+        async for page in ledger.statement(account, since=first_day, page_size=PAGE_SIZE):
             for entry in page.rows:
                 if entry.transfer is None or not (entry.memo or "").startswith(OPENING_MEMO):
                     continue
@@ -123,6 +123,8 @@ class Imported:
                     others[entry.date].append(one)
         rows = {one.transfer.id for one in self.targets}
         has_earlier = any(day <= (first_day or day) for day in others)
+        if first_day and any(target.transfer.memo != OPENING_MEMO for target in own):
+            has_earlier = has_earlier or await _has_opening_before(ledger, account, first_day)
         for one in (one for one in own if one.transfer.id not in rows):
             if one.transfer.memo == OPENING_MEMO:
                 self._add(one)
@@ -141,37 +143,37 @@ class Imported:
 
 def schedule(
     targets: list[Target], headroom: dict[str, Decimal]
-) -> tuple[list[list[Target]], list[Target]]:
+) -> tuple[list[Target], list[Target]]:
     """Order the reversals newest first, so that no account falls below its floor.
 
-    `headroom` is the amount that each account with a floor can lose. Returns groups whose members
-    can be reversed concurrently, and the transfers that cannot be reversed.
+    `headroom` is the amount that each account with a floor can lose. Returns the ordered transfers,
+    and the transfers that cannot be reversed.
     """
     headroom = dict(headroom)
-    groups: list[list[Target]] = [[]]
-    refunds: defaultdict[str, Decimal] = defaultdict(Decimal)
+    ordered: list[Target] = []
     pending = sorted(targets, key=lambda one: (-one.transfer.index, -one.transfer.position))
-
-    def fits(changes: dict[str, Decimal]) -> bool:
-        return all(amount <= 0 or amount <= headroom[name] for name, amount in changes.items())
-
     for _ in range(_PASSES):
         current, pending = pending, []
         for target in current:
-            names = {one.account for one in target.transfer.postings} & headroom.keys()
+            names = {one.account for one in target.transfer.postings if one.account in headroom}
             changes = {name: target.change(name) for name in names}
-            if not fits(changes) and refunds:  # wait until the group has returned its funds
-                headroom |= {name: EXACT.add(headroom[name], refunds[name]) for name in refunds}
-                refunds.clear()
-                groups.append([])
-            if not fits(changes):
+            if any(amount > max(0, headroom[name]) for name, amount in changes.items()):
                 pending.append(target)
                 continue
-            groups[-1].append(target)
+            ordered.append(target)
             for name, amount in changes.items():
-                sums = headroom if amount > 0 else refunds
-                sums[name] = EXACT.subtract(sums[name], amount)
-    return groups, pending
+                headroom[name] = EXACT.subtract(headroom[name], amount)
+    return ordered, pending
+
+
+async def _has_opening_before(ledger: LedgerClient, account: str, day: str) -> bool:
+    """Return whether an opening balance or its cancellation is in effect before a day."""
+    async for page in ledger.statement(account, until=day, page_size=PAGE_SIZE):
+        for entry in page.rows:
+            is_posted = entry.status == "posted" and entry.kind == "transfer"
+            if is_posted and entry.date < day and (entry.memo or "").startswith(OPENING_MEMO):
+                return True
+    return False
 
 
 def _cancellation(opening: Target, others: list[Target], account: str) -> list[Target]:

@@ -8,14 +8,14 @@ from decimal import Decimal
 from typing import TYPE_CHECKING
 from uuid import NAMESPACE_OID, uuid5
 
-from bitnexus.cluster.bookkeeping.imports.lookups import for_each
+from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue, existing_transfers
 from bitnexus.cluster.bookkeeping.imports.transfers import mark_of, row_memo
 from bitnexus.cluster.bookkeeping.reconcile.candidates import imported_fields
 from bitnexus.cluster.bookkeeping.reconcile.items import date_of, day_of
 from bitnexus.node.protocol.amounts import EXACT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from bitnexus.cluster.bookkeeping.reconcile.items import Item
     from bitnexus.cluster.bookkeeping.reconcile.report import Report
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from bitnexus.node.protocol.account_types import Statement
 
 
-async def flag_second_bookings(report: Report, ledger: LedgerClient) -> None:
+async def flag_second_bookings(report: Report, account: str, ledger: LedgerClient) -> None:
     """Change each entry in transit to `ledger_only` if it repeats the import of a nearby line.
 
     Two transfers of one import, such as a list of payouts, are different payments.
@@ -35,23 +35,33 @@ async def flag_second_bookings(report: Report, ledger: LedgerClient) -> None:
     }
     wanted, days = {(one.amount, one.details) for one in waiting.values()}, report.window.days
     imports: defaultdict[tuple[object, ...], set[tuple[int, str]]] = defaultdict(set)
-
-    async def read_import(entry: Item) -> None:
-        if mark := mark_of(await ledger.get_transfer(entry.transfer)):
+    copies = _copies_of_lines(report, after=report.window.last - 2 * days)
+    similar = [entry for entry in copies if (entry.amount, entry.details) in wanted]
+    marks = await _marks(ledger, account, similar)
+    for entry in similar:
+        if mark := marks[entry.transfer]:
             imports[entry.amount, entry.details].add((entry.day, mark))
 
-    async def check(at: int) -> None:
-        entry = waiting[at]
+    def nearby_marks(entry: Item) -> set[str]:
         equal = imports[entry.amount, entry.details]
-        marks = {mark for day, mark in equal if abs(day - entry.day) <= days}
-        if marks and mark_of(await ledger.get_transfer(entry.transfer)) not in marks:
+        return {mark for day, mark in equal if abs(day - entry.day) <= days}
+
+    suspects = {at: entry for at, entry in waiting.items() if nearby_marks(entry)}
+    marks = await _marks(ledger, account, suspects.values())
+    for at, entry in suspects.items():
+        if marks[entry.transfer] not in nearby_marks(entry):
             report.findings[at] = report.findings[at]._replace(status="ledger_only")
             report.adjustments["in_transit_at_end"] += entry.amount
             report.adjustments["ledger_only"] -= entry.amount
 
-    copies = _copies_of_lines(report, after=report.window.last - 2 * days)
-    await for_each((one for one in copies if (one.amount, one.details) in wanted), read_import)
-    await for_each(waiting, check)
+
+async def _marks(
+    ledger: LedgerClient, account: str, entries: Iterable[Item]
+) -> dict[str, str | None]:
+    """Return the mark of each entry's import, by transfer id."""
+    clues = {entry.transfer: Clue([account], str(date_of(entry.day))) for entry in entries}
+    transfers = await existing_transfers(ledger, clues)
+    return {key: mark_of(transfer) for key, transfer in transfers.items()}
 
 
 def _copies_of_lines(report: Report, *, after: int) -> Iterator[Item]:

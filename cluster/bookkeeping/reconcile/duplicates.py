@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
-from bitnexus.cluster.bookkeeping.imports.lookups import for_each
+from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue, existing_transfers
 from bitnexus.cluster.bookkeeping.imports.transfers import mark_of
 from bitnexus.cluster.bookkeeping.imports.writers import OtherImports, is_from_other_statement
 from bitnexus.cluster.bookkeeping.reconcile.items import (
@@ -52,21 +52,23 @@ async def find_duplicates(
     suspected: set[str] = set()
     other_imports = OtherImports(ledger, account)
 
-    async def check_writer(entry: Item) -> None:
-        # Within the period, an import with other counter-accounts counts as another writer.
-        is_inside = window.first <= entry.day <= window.last
-        if is_inside and counter_accounts.isdisjoint(entry.details):
-            return
-        transfer = await ledger.get_transfer(entry.transfer)
-        if mark_of(transfer) and not is_from_other_statement(transfer, account):
-            imported.add(entry.transfer)
-        if await other_imports.include(transfer):
-            suspected.add(entry.transfer)
+    async def check_writers(matched: Iterable[Item]) -> None:
+        clues = {}
+        for entry in matched:
+            # Within the period, an import with other counter-accounts counts as another writer.
+            is_inside = window.first <= entry.day <= window.last
+            if not (is_inside and counter_accounts.isdisjoint(entry.details)):
+                clues[entry.transfer] = Clue([account], str(date_of(entry.day)))
+        for transfer in (await existing_transfers(ledger, clues)).values():
+            if mark_of(transfer) and not is_from_other_statement(transfer, account):
+                imported.add(transfer.id)
+            if await other_imports.include(transfer):
+                suspected.add(transfer.id)
 
     found_rows: dict[int, str] = {}
     for sign in (1, -1):
         matches = match(lines, books.with_sign(sign).entries, references, window.days)
-        await for_each((one for found in matches for one in found.entries), check_writer)
+        await check_writers(one for found in matches for one in found.entries)
         matched = {one.transfer for found in matches for one in found.entries}
         others = (matched - imported) | (suspected if sign == 1 else set())
         found_rows = dict(_duplicates(matches, others)) | found_rows

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 import msgspec
 
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
-from bitnexus.cluster.bookkeeping.imports.lookups import PAGE_SIZE, for_each
+from bitnexus.cluster.bookkeeping.imports.lookups import PAGE_SIZE
+from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue, get_transfers
 from bitnexus.cluster.bookkeeping.imports.transfers import OPENING_MEMO
 from bitnexus.cluster.bookkeeping.reconcile.candidates import Decisions
 from bitnexus.cluster.bookkeeping.reconcile.items import (
@@ -23,7 +24,6 @@ from bitnexus.cluster.bookkeeping.reconcile.items import (
     rank_entries,
     units,
 )
-from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.system.files.text import TextFileError, utf8_chunks
 
 if TYPE_CHECKING:
@@ -211,15 +211,14 @@ async def with_carried(
         if one.day > window.first or (one.day == window.first and not _is_opening(one))
     )
     amounts = {one.amount for one in entries}
-
-    async def find_reversal(entry: Item) -> None:
-        try:
-            entry.partner = (await ledger.get_transfer(entry.transfer)).ended_by or ""
-        except NotFoundError as error:
+    reversible = [entry for entry in earlier if -entry.amount in amounts]
+    clue = Clue([books.page.account], is_certain=False)  # the previous report can be wrong
+    transfers = await get_transfers(ledger, {entry.transfer: clue for entry in reversible})
+    for entry in reversible:
+        if entry.transfer not in transfers:
             detail = f"the ledger lacks transfer {entry.transfer} of the previous report"
-            raise TableError(f"{detail}. Reconcile that period again") from error
-
-    await for_each((one for one in earlier if -one.amount in amounts), find_reversal)
+            raise TableError(f"{detail}. Reconcile that period again")
+        entry.partner = transfers[entry.transfer].ended_by or ""
     rank_entries(entries, window._replace(first=0))
     return books._replace(entries=entries).with_older([*books.entries, *carried.candidates])
 

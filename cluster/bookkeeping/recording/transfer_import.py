@@ -141,9 +141,7 @@ class TransferImport(TableImport):
         self._check_rights(rights, self._rows())
         existing = await self._check_accounts(ledger, rights)
         await self._keep_recorded_dates(ledger)
-        posted = PostedEntries(has_unique_references=self._table.has_unique_references)
-        names = {row.account for row in self._rows()} & existing
-        await posted.read(ledger, names, self._days, is_statement=self._statement_of is not None)
+        posted = await self._read_posted(ledger, rights)
         matches = await self._matcher.match(
             ledger,
             posted,
@@ -177,9 +175,7 @@ class TransferImport(TableImport):
 
     async def record(self, ledger: LedgerClient, *, signatures: int) -> None:
         """Open the missing accounts, and record the new rows, one ordered batch at a time."""
-        for name in self._accounts.missing:
-            currency = self._accounts.currencies[name]
-            await ledger.open_account(name, currency=currency, floor=self._floor)
+        async for name in self._accounts.open_missing(ledger, self._floor):
             self._report.note(f"opened {self._new_account_text(name)}")
         if self._plan is not None and self._history is not None:
             for row in self._plan.before:
@@ -452,6 +448,23 @@ class TransferImport(TableImport):
         """If rows are recorded on another day, use that day for the period."""
         if days := await misdated_rows(ledger, self._table, self._rows()):
             self._days = {days.get(row.line) or row.date or "" for row in self._rows()}
+
+    async def _read_posted(self, ledger: LedgerClient, rights: Rights) -> PostedEntries:
+        """Read the entries with which the rows are compared."""
+        posted = PostedEntries(
+            self._days,
+            is_statement=self._statement_of is not None,
+            has_unique_references=self._table.has_unique_references,
+        )
+        used = {name for name, account in self._accounts.existing.items() if account.version > 1}
+        pairs = {(row.other, row.account) for row in self._rows()} if used else set()
+        payers = {payer for payer, _ in pairs}
+        payees = {payee for _, payee in pairs} & used
+        if self._statement_of is None and all(map(rights.allows, payers)):
+            await posted.read_list(ledger, payers & used, payees)
+        else:
+            await posted.read(ledger, payees)
+        return posted
 
     async def _check_duplicates(self, ledger: LedgerClient, account: str) -> None:
         """Raise CommandError if another writer may have recorded a new row."""

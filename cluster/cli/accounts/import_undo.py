@@ -8,13 +8,13 @@ from decimal import Decimal
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.bookkeeping.imports.lookups import for_each, read_rights
+from bitnexus.cluster.bookkeeping.imports.lookups import decline_of, in_batches, read_rights
 from bitnexus.cluster.bookkeeping.imports.transfers import MARK_KEY
 from bitnexus.cluster.bookkeeping.imports.undo import Imported, Target, schedule
 from bitnexus.cluster.bookkeeping.recording.report import SHOWN_FAULTS, ImportReport
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import confirm, counted, progress_bar, warn, write_json
-from bitnexus.node.protocol.account_types import Account, DeclinedError
+from bitnexus.node.protocol.account_types import Account
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.protocol.input.signing import keyed_signers
 
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.cli.import_options import TransfersRequest
     from bitnexus.cluster.cli.write_options import SigningOptions
     from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.protocol.input.operation_lists import OperationList
 
 _MEMO: Final = "Import undone"
 _SHOWN_TRANSFERS: Final = 6
@@ -69,11 +70,15 @@ class _Undo:
         self.count = 0
         self._imported = imported
         self._report = report
-        self._groups: list[list[Target]] = []
+        self._ordered: list[Target] = []
         self._changes: defaultdict[str, Decimal] = defaultdict(Decimal)
         """The sum that the transfers added to each account."""
+        self._debited: set[str] = set()
+        """The accounts that a reversal debits."""
         for target in imported.targets:
             for one in target.transfer.remaining:
+                if one.amount > 0:
+                    self._debited.add(one.account)
                 self._changes[one.account] = EXACT.add(self._changes[one.account], one.amount)
 
     async def preview(self, ledger: LedgerClient, keys: set[str]) -> None:
@@ -85,10 +90,10 @@ class _Undo:
         await self._check_lock(ledger)
         for name, one in sorted(accounts.items()):
             is_unsigned = len(keys.intersection(one.keys)) < one.threshold
-            if is_unsigned and self._is_debited(name):
+            if is_unsigned and name in self._debited:
                 cause = f"account {name!r} needs {counted(one.threshold, 'signature')}"
                 raise self._refusal(cause, "Pass `--sign KEYFILE` for each key.")
-            if one.frozen == "all" or (one.frozen and self._is_debited(name)):
+            if one.frozen == "all" or (one.frozen and name in self._debited):
                 raise self._refusal(f"account {name!r} is frozen", "Lift the freeze first.")
             after = EXACT.subtract(one.balance, self._changes[name])
             if one.ceiling is not None and after > max(one.ceiling, one.balance):
@@ -98,7 +103,7 @@ class _Undo:
             for name, one in accounts.items()
             if one.floor is not None
         }
-        self._groups, blocked = schedule(self._imported.targets, headroom)
+        self._ordered, blocked = schedule(self._imported.targets, headroom)
         if blocked:
             names = (name for name in sorted(headroom) if blocked[0].change(name) > 0)
             short = min(names, key=lambda name: headroom[name] - self._changes[name])
@@ -110,27 +115,22 @@ class _Undo:
     async def reverse(self, ledger: LedgerClient) -> None:
         """Reverse each transfer on its own booking date, which restores past balances too."""
 
-        async def reverse_one(target: Target) -> None:
+        def add(batch: OperationList, target: Target) -> None:
             transfer, metadata = target.transfer, {MARK_KEY: self._imported.mark}
-            try:
-                reversal = await ledger.reverse(
-                    transfer.id, date=transfer.date, memo=_MEMO, metadata=metadata
-                )
-            except DeclinedError as error:
-                if error.reason == "already_reversed":  # by a concurrent command
-                    return
-                raise
-            self.count += 1
-            move(self.count)
-            if self._report.as_json:
-                write_json({"line": target.line, "id": transfer.id, "reversal": reversal})
+            batch.reverse(transfer.id, date=transfer.date, memo=_MEMO, metadata=metadata)
 
         with progress_bar("undo", total=len(self._imported.targets)) as move:
-            for group in self._groups:
-                await for_each(group, reverse_one)
-
-    def _is_debited(self, name: str) -> bool:
-        return any(target.change(name) > 0 for target in self._imported.targets)
+            async for target, reversal in in_batches(ledger, self._ordered, add):
+                if reversal.reason == "already_reversed":  # by a concurrent command
+                    continue
+                if reversal.reason is not None:
+                    raise decline_of(reversal)
+                self.count += 1
+                move(self.count)
+                if self._report.as_json:
+                    write_json(
+                        {"line": target.line, "id": target.transfer.id, "reversal": reversal}
+                    )
 
     async def _check_lock(self, ledger: LedgerClient) -> None:
         """Raise CommandError if a reversal would be booked in a locked period."""
@@ -142,18 +142,13 @@ class _Undo:
 
     async def _accounts(self, ledger: LedgerClient) -> dict[str, Account]:
         """Check the token's rights, and return the affected accounts that the token may read."""
-        rights, accounts = await read_rights(ledger), {}
+        rights = await read_rights(ledger)
         postings = (one for target in self._imported.targets for one in target.transfer.postings)
         for one in postings:
             if one.amount > 0 and not rights.allows(one.account):
                 detail = f"the token is not scoped to the account {one.account!r}"
                 raise CommandError(f"{detail}; nothing was reversed", ExitCode.NOT_ALLOWED)
-
-        async def look_up(name: str) -> None:
-            accounts[name] = await ledger.account(name)
-
-        await for_each(filter(rights.allows, self._changes), look_up)
-        return accounts
+        return await ledger.get_accounts(filter(rights.allows, self._changes))
 
     def _show(self, accounts: dict[str, Account]) -> None:
         imported, note = self._imported, self._report.note

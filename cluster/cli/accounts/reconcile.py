@@ -144,7 +144,7 @@ def reconcile_command(
         for warning in marks.outdated:
             warn(f"{request.decisions}: {warning}")
     if any(one.status == "in_transit_at_end" for one in report.findings):
-        nodes.call(partial(flag_second_bookings, report))
+        nodes.call(partial(flag_second_bookings, report, sides.books.page.account))
     writer = ReportWriter(report, sides.books.page, sides.cluster_id)
     writer.save(file, request.output, request.bank_only)
     if nodes.as_json:

@@ -6,7 +6,7 @@ from decimal import Decimal
 
 import pytest
 
-from bitnexus.cluster.bookkeeping.imports import transfers
+from bitnexus.cluster.bookkeeping.imports import lookups, transfers
 from bitnexus.cluster.bookkeeping.imports.undo import import_mark
 from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.client.errors import UnavailableError
@@ -271,15 +271,16 @@ def test_a_later_reversal_can_provide_the_funds_of_an_earlier_one(books, command
 @pytest.mark.parametrize("survivors", [1, 5])
 def test_an_interrupted_undo_is_resumed_or_imported_again(books, monkeypatch, survivors, then):
     books.load(ROWS)
-    calls, reverse = itertools.count(), LedgerClient.reverse
+    calls, batch = itertools.count(), LedgerClient.batch
 
-    async def failing(*arguments, **options):
+    def failing(ledger):
         if next(calls) >= survivors:
             raise UnavailableError("no node responds")
-        return await reverse(*arguments, **options)
+        return batch(ledger)
 
     with monkeypatch.context() as patch:
-        patch.setattr(LedgerClient, "reverse", failing)
+        patch.setattr(lookups, "BATCH_OPERATIONS", 1)
+        patch.setattr(LedgerClient, "batch", failing)
         error = books.load(ROWS, UNDO, ExitCode.UNREACHABLE).stderr
     assert f"{survivors} reversed; run the command again" in error
     if then == "import":
