@@ -21,14 +21,13 @@ from bitnexus.consensus.accounts.operations import (
     decode_operation,
 )
 from bitnexus.consensus.decisions import EFFECTIVE, decode_stored
-from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import Accepted, Decided, Refusal, RefusalReason
 from bitnexus.node.system.log import current_queue, line_prefix
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from bitnexus.node.protocol.outcomes import Outcome
     from bitnexus.node.runtime.node import Node
@@ -85,39 +84,11 @@ class AuditedSubmit:
         ]
         _log(lines)
 
-    def abandon(self, slots: Iterable[int]) -> None:
-        """Log that the outcomes of some writes are no longer awaited."""
+    def abandon(self, slots: Iterable[int], *, is_refused: bool) -> None:
+        """Log that some outcomes are no longer awaited, or that a signature was invalid."""
+        line = "write_refused {} reason=invalid-signature" if is_refused else "write_unknown {}"
         subjects = [self._pending.pop(slot, None) for slot in slots]
-        _log([f"event=write_unknown {subject}" for subject in subjects if subject])
-
-    async def follow(self, submit: Awaitable[list[Outcome]]) -> list[Outcome]:
-        """Await the submit, and log how it has ended."""
-        try:
-            outcomes = await submit
-        except InvalidTransactionError:
-            subjects = self._pending.values()
-            _log([f"event=write_refused {one} reason=invalid-signature" for one in subjects])
-            raise
-        except BaseException:  # the client has disconnected, or the node is stopping
-            self.abandon(list(self._pending))
-            raise
-        self.settle(0, outcomes)
-        return outcomes
-
-
-def audited(
-    submit: Awaitable[list[Outcome]],
-    node: Node,
-    sender: Sender,
-    raws: Sequence[bytes],
-    writes: Sequence[Write] = (),
-    *,
-    is_requested: bool,
-) -> Awaitable[list[Outcome]]:
-    """Add logging to the `submit` of `raws`. `writes` describes them, unless they are records."""
-    if not (places := audited_places(node, writes, [is_requested] * len(raws))):
-        return submit
-    return AuditedSubmit(node, dict.fromkeys(places, sender), raws, writes).follow(submit)
+        _log([f"event={line.format(subject)}" for subject in subjects if subject])
 
 
 def audited_places(node: Node, writes: Sequence[Write], requested: Sequence[bool]) -> Sequence[int]:

@@ -124,6 +124,9 @@ class Sink:
     def get_extra_info(self, _name: str) -> None:
         """Return None, because there is no real peer."""
 
+    def abort(self) -> None:
+        """Do nothing, because no submit aborts its connection."""
+
     def is_closing(self) -> bool:
         return False
 

@@ -40,13 +40,15 @@ class Requested(msgspec.Struct, gc=False):
     content: bytes
     """The canonical bytes without signatures, and before a group is linked."""
     kind: str
-    has_id: bool
-    key: str | None
-    text_id: str | None
-    signatures: Signatures | None
-    original: bytes | None
+    has_id: bool = False
+    key: str | None = None
+    text_id: str | None = None
+    signatures: Signatures | None = None
+    original: bytes | None = None
     raw: bytes = b""
     """The bytes to submit. `operation_decoder` sets them and the JSON `path`."""
+    claim: bytes = b""
+    """The record that must commit first, if the id of a payment is from an Idempotency-Key."""
     path: str = "$"
     reopen: bool = False
     group_size: int = 0

@@ -80,9 +80,17 @@ async def read_with_key(body: bytes, key: str) -> SubmitBody:
         )
         raise fault_error(ProblemKind.INVALID_REQUEST, _PLACE, detail)
     (raw,) = submission.transactions
-    identifier = id_of_reference(user_of(raw).decode(), key)
-    named = raw[: _ID.start] + identifier + raw[_ID.stop :]
+    named = _with_id(raw, id_of_reference(user_of(raw).decode(), key))
     return msgspec.structs.replace(submission, transactions=[named])
+
+
+def apply_key(member: Requested, key: str) -> None:
+    """Give an unsigned operation the id that it would have with `key` in its body."""
+    (outline,) = outlines_of([member.content])
+    identifier = id_of_key(outline.kind, outline.user_id, key)
+    member.content = member.raw = _with_id(member.content, identifier)
+    member.has_id = True
+    member.key = key
 
 
 def claim_of(payment: Requested, key: str, scope: Users | None) -> bytes:
@@ -96,9 +104,11 @@ def claim_of(payment: Requested, key: str, scope: Users | None) -> bytes:
     )
 
 
-def check_reuse(transactions: Iterable[bytes], key: str, outcomes: Iterable[Outcome]) -> None:
+def check_reuse(raws: Iterable[bytes], key: str | None, outcomes: Iterable[Outcome]) -> None:
     """Raise a 422 ProblemError, instead of 409, if the key was used with a different body."""
-    for raw, outcome in zip(transactions, outcomes, strict=True):
+    if key is None:
+        return
+    for raw, outcome in zip(raws, outcomes, strict=True):
         if not isinstance(outcome, Refusal) or outcome.reason is not RefusalReason.CONFLICT:
             continue
         (outline,) = outlines_of([raw])
@@ -106,3 +116,7 @@ def check_reuse(transactions: Iterable[bytes], key: str, outcomes: Iterable[Outc
         if outcome.id in {id_of_reference(scope, key), id_of_key(outline.kind, scope, key)}:
             detail = f"was already used with a different body: {outcome.detail}"
             raise fault_error(ProblemKind.INVALID_CONTENT, _PLACE, detail)
+
+
+def _with_id(raw: bytes, identifier: bytes) -> bytes:
+    return raw[: _ID.start] + identifier + raw[_ID.stop :]

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 import msgspec
 from msgspec import UNSET
-from msgspec.structs import asdict, astuple, replace
+from msgspec.structs import asdict, astuple
 
 from bitnexus.consensus.accounts.operations import MAX_BATCH_OPERATIONS, MAX_GROUP_OPERATIONS
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
@@ -127,16 +127,10 @@ class RequestedList(NamedTuple):
         ]
 
 
-def read_operation(body: bytes, kind: str, key: str | None = None, **in_path: Any) -> Requested:  # noqa: ANN401 - an account or an id
-    """Decode a single request. `in_path` is its `account` or `original`. Raises ProblemError.
-
-    `key` is the Idempotency-Key, which applies if the body has neither `id` nor `key` and is
-    unsigned.
-    """
-    if key is not None or (one := decode_fast([body], kind, in_path.get("original"))[0]) is None:
+def read_operation(body: bytes, kind: str, **in_path: Any) -> Requested:  # noqa: ANN401 - an account or an id
+    """Decode a single request. `in_path` is its `account` or `original`. Raises ProblemError."""
+    if (one := decode_fast([body], kind, in_path.get("original"))[0]) is None:
         new = _decode(body, _SINGLE_SHAPES[kind], "$")
-        if key is not None and new.id is None and new.key is None and not new.signatures:
-            new = replace(new, key=key)
         one = _build(kind, MEMBER_SHAPES[kind](**asdict(new), **in_path), "$")
     one.raw = _signed(one)
     return one

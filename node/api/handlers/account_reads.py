@@ -20,6 +20,7 @@ from bitnexus.consensus.accounts.amounts import format_units
 from bitnexus.consensus.accounts.operations import MAX_REFERENCE_BYTES
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.consensus.transaction import MAX_USER_ID_BYTES
+from bitnexus.node.api.handlers.context import ReadBatching
 from bitnexus.node.api.handlers.history_query import (
     FROM,
     TO,
@@ -195,16 +196,24 @@ async def read_account(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with an account: now, at a time or at a block."""
     name = own_account(request)
     index, day = await _pin(api, request, by_date=is_by_date(request.query, "at"))
-    if day is not None:
-        async with _slot(api, request, by_date=True):
-            return await account_reply(api.node, name, index, day)
-    async with api.lookups.take(request.source):
-        return await account_reply(api.node, name, index)
+    slots = api.lookups.take(request.source) if day is None else _slot(api, request, by_date=True)
+    async with slots:
+        account = await api.node.books.account(name, index=index, day=day)
+        if account is None:
+            raise no_account_error(name, index)
+        return Reply(_OK, encode_exact(account))
 
 
-def wants_newest(query: Query) -> bool:
-    """Return True if the query of `read_account` selects no earlier state."""
-    return query.text("at") is None and query.optional_integer("at_index") is None
+def _wants_own_newest(request: ApiRequest) -> bool:
+    query = request.query
+    is_newest = query.text("at") is None and query.optional_integer("at_index") is None
+    return is_newest and _may_read(request, request.path["account"])
+
+
+ACCOUNT_BATCHING: Final = ReadBatching(
+    _wants_own_newest,
+    lambda node, requests: [cached_account_reply(node, each.path["account"]) for each in requests],
+)
 
 
 def cached_account_reply(node: Node, name: str) -> Reply | None:
@@ -232,17 +241,6 @@ def cached_account_reply(node: Node, name: str) -> Reply | None:
         ceiling=None if ceiling is None else text(ceiling, decimals),
         frozen=state.controls.frozen,
     )
-    return Reply(_OK, encode_exact(account))
-
-
-async def account_reply(
-    node: Node, name: str, index: int | None = None, day: str | None = None
-) -> Reply:
-    """Respond with `AccountReader.account`. Raises ProblemError if the account does not exist."""
-    index = node.applied_index if index is None else index
-    account = await node.books.account(name, index=index, day=day)
-    if account is None:
-        raise no_account_error(name, index)
     return Reply(_OK, encode_exact(account))
 
 

@@ -6,21 +6,26 @@ and its outcome is final for its id, even if it is a decline.
 
 from __future__ import annotations
 
+from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from bitnexus.consensus.transaction import transaction_id
-from bitnexus.node.api.decoding.idempotency_key import check_reuse, claim_of, read_key
+from bitnexus.node.api.access.account_rights import SMALL_ORIGINAL_BYTES, Authorizer
+from bitnexus.node.api.decoding.fast_decoder import decode_fast
+from bitnexus.node.api.decoding.idempotency_key import apply_key, check_reuse, claim_of, read_key
 from bitnexus.node.api.decoding.operation_decoder import read_batch, read_operation, read_operations
+from bitnexus.node.api.handlers.pipeline import WriteBatching, refuse_slowly_while_full
 from bitnexus.node.api.handlers.reads import read_id, slot
-from bitnexus.node.api.handlers.submit import refuse_slowly_while_full, refused_batch
+from bitnexus.node.api.handlers.submit import refused_batch
 from bitnexus.node.api.handlers.write_path import WriteCall, read_after
 from bitnexus.node.api.messages.fast_responses import posted_bodies
-from bitnexus.node.api.messages.problems import error_reply, refusal_problem
+from bitnexus.node.api.messages.problems import error_reply, problem_reply, refusal_problem
 from bitnexus.node.api.messages.reply import Reply
 from bitnexus.node.books.account_views import Recorded, decline_error, lock_view, transfer_view
+from bitnexus.node.books.conflicts import ConflictExplainer
 from bitnexus.node.protocol.account_shapes import FailedTransfer
 from bitnexus.node.protocol.account_types import encode_exact
 from bitnexus.node.protocol.input.account_requests import FOLLOW_UP_SHAPES
@@ -36,9 +41,10 @@ if TYPE_CHECKING:
     from bitnexus.node.api.decoding.fast_decoder import Requested
     from bitnexus.node.api.decoding.operation_decoder import RequestedList
     from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
+    from bitnexus.node.api.handlers.pipeline import Rendered, Requests
     from bitnexus.node.api.handlers.write_path import Results
     from bitnexus.node.books.account_views import Scope
-    from bitnexus.node.keys.access import Users
+    from bitnexus.node.protocol.outcomes import Outcome
     from bitnexus.node.runtime.node import Node
 
 _OK: Final = 200
@@ -53,8 +59,7 @@ async def open_account(api: ApiContext, request: ApiRequest) -> Reply:
 
 async def update_account(api: ApiContext, request: ApiRequest) -> Reply:
     """Change an account, close it or reopen it."""
-    outcome = await _decide(api, request, "update", account=request.path["account"])
-    return await _account_reply(api, outcome, _OK)
+    return await _account_reply(api, await _decide(api, request, "update"), _OK)
 
 
 async def lock_period(api: ApiContext, request: ApiRequest) -> Reply:
@@ -67,10 +72,14 @@ async def lock_period(api: ApiContext, request: ApiRequest) -> Reply:
 
 async def record_payment(kind: str, api: ApiContext, request: ApiRequest) -> Reply:
     """Record one transfer or hold, or a follow-up of the transfer with the id in the path."""
-    in_path = {} if kind == "transfer" else {"original": read_id(request.path)}
-    request = replace(request, body=request.body or b"{}") if in_path else request
-    outcome = await _decide(api, request, kind, **in_path)
-    return await decided_reply(api.node, request.client.users, in_path.get("original"), outcome)
+    member, outcome = await _record(api, request, kind)
+    (reply,) = _render(api.node, [request], [member], [outcome])
+    return reply if isinstance(reply, Reply) else await reply()
+
+
+def payment_batching(kind: str) -> WriteBatching:
+    """Return the stages of `record_payment` for the requests of one client."""
+    return WriteBatching(partial(_admit, kind), _render, kind)
 
 
 async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
@@ -102,45 +111,108 @@ async def record_operations(api: ApiContext, request: ApiRequest) -> Reply:
     return _list_reply(members, results, b',"dry_run":' + encode_exact(read.is_dry_run))
 
 
-async def decided_reply(
-    node: Node, scope: Users | None, original: bytes | None, outcome: Decided
+def _admit(kind: str, node: Node, requests: Requests) -> list[Requested | None]:
+    """Decode and authorize payments. Signatures, reads and all errors are left to the handler."""
+    members: list[Requested | None] = [None] * len(requests)
+    if node.is_full:
+        return members
+    if kind == "transfer":
+        members = decode_fast([request.body for request in requests], kind)
+    for place, request in enumerate(requests):
+        try:
+            member = _read_single(kind, request, members[place])
+            members[place] = None if member.signatures else member
+        except ProblemError:
+            members[place] = None
+    authorizer, valid = Authorizer(node, requests[0].client), list(filter(None, members))
+    checked = authorizer.representatives(valid)
+    if len(checked) < len(valid) and _is_allowed(authorizer, checked[0]):
+        return members
+    return [member if member and _is_allowed(authorizer, member) else None for member in members]
+
+
+def _read_single(kind: str, request: ApiRequest, member: Requested | None = None) -> Requested:
+    """Decode a single operation, unless `decode_fast` returned `member`. Raises ProblemError."""
+    key = read_key(request.headers)
+    if member is not None and not member.signatures:
+        member.raw = member.content
+    elif kind in FOLLOW_UP_SHAPES:
+        member = read_operation(request.body or b"{}", kind, original=read_id(request.path))
+    else:
+        member = read_operation(request.body, kind, **request.path)
+    if not member.has_id:
+        if key is None:
+            _require_ids([member], ", or send the header Idempotency-Key")
+        else:
+            apply_key(member, key)
+            if kind in _PAYMENT_KINDS:
+                member.claim = claim_of(member, key, request.client.users)
+    return member
+
+
+def _is_allowed(authorizer: Authorizer, member: Requested) -> bool:
+    try:
+        return authorizer.check(member)
+    except ProblemError:
+        return False
+
+
+def _render(
+    node: Node, requests: Requests, members: Sequence[Requested], outcomes: Sequence[Outcome]
+) -> Rendered:
+    """Build the responses to single payments. A conflict or an original may need a read."""
+    scope = requests[0].client.users
+    holds = [(each.original and node.hold_at_hand(each.original)) or b"" for each in members]
+    small = [hold if len(hold) <= SMALL_ORIGINAL_BYTES else b"" for hold in holds]
+    replies: Rendered = []
+    for place, body in enumerate(posted_bodies(outcomes, scope, small)):
+        outcome = outcomes[place]
+        if body is not None:
+            replies.append(Reply(_CREATED, body))
+        elif isinstance(outcome, Refusal) and outcome.reason is not RefusalReason.CONFLICT:
+            replies.append(problem_reply(refusal_problem(outcome)))
+        elif isinstance(outcome, Decided) and members[place].original is None:
+            replies.append(_transfer_reply(node, Recorded.of(outcome), scope))
+        else:
+            replies.append(partial(_read_reply, node, requests[place], members[place], outcome))
+    return replies
+
+
+async def _read_reply(
+    node: Node, request: ApiRequest, member: Requested, outcome: Outcome
 ) -> Reply:
-    """Respond to a single transfer or follow-up. This can read the original from disk."""
-    hold = (original and node.hold_at_hand(original)) or b""
-    if (body := posted_bodies([outcome], scope, [hold])[0]) is not None:
-        return Reply(_CREATED, body)
-    recorded = await read_after(outcome, node.books.with_original(Recorded.of(outcome)))
+    scope, decided = request.client.users, await _decided(node, request, member, outcome)
+    recorded = await read_after(decided, node.books.with_original(Recorded.of(decided)))
     if recorded.decision.reason is not None:
-        return error_reply(
-            await read_after(outcome, explain_decline(node, recorded.decision, scope))
-        )
-    return recorded_reply(node, recorded, scope)
+        raise await read_after(decided, explain_decline(node, recorded.decision, scope))
+    return _transfer_reply(node, recorded, scope)
 
 
-def recorded_reply(node: Node, recorded: Recorded, scope: Scope) -> Reply:
-    """Build the response to a single transfer or follow-up, or to its decline."""
+def _transfer_reply(node: Node, recorded: Recorded, scope: Scope) -> Reply:
     if recorded.decision.reason is not None:
         return error_reply(decline_error(recorded.decision, scope, node.account_at_hand))
     return Reply(_CREATED, encode_exact(transfer_view(recorded, scope)))
 
 
-async def _decide(api: ApiContext, request: ApiRequest, kind: str, **in_path: object) -> Decided:
-    """Record the operation in a request body. Raises ProblemError if it has no outcome."""
-    key = read_key(request.headers)
+async def _decide(api: ApiContext, request: ApiRequest, kind: str) -> Decided:
+    return await _decided(api.node, request, *await _record(api, request, kind))
+
+
+async def _record(api: ApiContext, request: ApiRequest, kind: str) -> tuple[Requested, Outcome]:
     await refuse_slowly_while_full(api)
-    requested, claim = read_operation(request.body, kind, None, **in_path), None
-    if key is not None and not requested.has_id:
-        requested = read_operation(request.body, kind, key, **in_path)
-        claim = claim_of(requested, key, request.client.users) if kind in _PAYMENT_KINDS else None
-    _require_ids([requested], ", or send the header Idempotency-Key")
-    call = WriteCall(api, request)
-    (outcome,) = await call.record([requested], claim=claim)
-    if isinstance(outcome, Refusal):
-        outcome = await call.conflicts.explain(outcome, [requested])
-        if key is not None:
-            check_reuse([requested.raw], key, [outcome])
-        raise ProblemError(refusal_problem(outcome))
-    return outcome
+    member = _read_single(kind, request)
+    (outcome,) = await WriteCall(api, request).record([member])
+    return member, outcome
+
+
+async def _decided(node: Node, request: ApiRequest, member: Requested, outcome: Outcome) -> Decided:
+    """Return the decision of a single operation. Raises ProblemError for a refusal."""
+    if isinstance(outcome, Decided):
+        return outcome
+    assert isinstance(outcome, Refusal)
+    refusal = await ConflictExplainer(node.books, request.client).explain(outcome, [member])
+    check_reuse([member.raw], read_key(request.headers), [refusal])
+    raise ProblemError(refusal_problem(refusal))
 
 
 async def _read_list(

@@ -16,7 +16,7 @@ from bitnexus.consensus.membership.members import GenesisError, Member, check_me
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 from bitnexus.node.api.decoding.transaction_decoder import explain, locate
-from bitnexus.node.api.handlers.submit import TIMEOUT
+from bitnexus.node.api.handlers.pipeline import TIMEOUT
 from bitnexus.node.api.messages.headers import host_name
 from bitnexus.node.api.messages.problems import (
     ProblemKind,

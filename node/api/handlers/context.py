@@ -7,9 +7,9 @@ A handler returns a `Reply` or an awaitable. It reports expected errors by raisi
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from bitnexus.node.api.decoding.decode_limiter import BodyDecodeLimiter
 from bitnexus.node.api.messages.reply import Reply, StreamReply
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from bitnexus.node.protocol.access_file import AccessFile
     from bitnexus.node.runtime.node import Node
 
-__all__ = ["ApiContext", "ApiRequest", "Handler"]
+__all__ = ["ApiContext", "ApiRequest", "Handler", "ReadBatching"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +56,15 @@ class ApiContext:
     barriers: FairSemaphore = field(default_factory=lambda: FairSemaphore(64))
     """Limits how many large reads wait for the leader, because they would all resume at once."""
     tree: AccountTree = field(default_factory=AccountTree)
+
+
+class ReadBatching(NamedTuple):
+    """The functions of a route whose requests can share a read barrier."""
+
+    accepts: Callable[[ApiRequest], bool]
+    """Returns False if a request must go to the handler at once."""
+    replies: Callable[[Node, Sequence[ApiRequest]], list[Reply | None]]
+    """Responds from memory. None leaves a request to the handler, without another barrier."""
 
 
 Handler: TypeAlias = Callable[[ApiContext, ApiRequest], Reply | Awaitable[Reply | StreamReply]]

@@ -23,6 +23,7 @@ from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.block import MAX_TRANSACTION_BYTES, MAX_USER_ID_BYTES, decode_transaction
 from bitnexus.consensus.membership.members import CLUSTER_USER_ID
 from bitnexus.node.api.access.authorization import own_status, reject_scoped
+from bitnexus.node.api.handlers.context import ReadBatching
 from bitnexus.node.api.handlers.history_query import (
     FROM,
     TO,
@@ -30,7 +31,7 @@ from bitnexus.node.api.handlers.history_query import (
     encode_cursor,
     parse_history_query,
 )
-from bitnexus.node.api.handlers.submit import DEFAULT_TIMEOUT_MS, TIMEOUT
+from bitnexus.node.api.handlers.pipeline import DEFAULT_TIMEOUT_MS, TIMEOUT
 from bitnexus.node.api.handlers.witnessed import WITNESS_PARAMETERS, choose_head
 from bitnexus.node.api.messages.problems import (
     ProblemError,
@@ -53,7 +54,7 @@ from bitnexus.node.api.messages.serializers import (
 )
 from bitnexus.node.books.account_views import raise_decline, signers_of
 from bitnexus.node.books.read_budget import RETURNED_BYTES, ReadBudget, charge
-from bitnexus.node.protocol.input.identifiers import id_to_uuid
+from bitnexus.node.protocol.input.identifiers import id_to_bytes
 from bitnexus.node.protocol.input.references import id_of_reference, is_uuid8
 from bitnexus.node.protocol.input.user_names import spelling_fault
 from bitnexus.node.protocol.input.uuid7 import uuid_text
@@ -70,10 +71,10 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
-    from bitnexus.node.keys.access import ApiClient, Users
+    from bitnexus.node.keys.access import Users
     from bitnexus.node.proofs.shapes import AnyProof
     from bitnexus.node.proofs.witness.submitter import WitnessedHead
-    from bitnexus.node.protocol.outcomes import NodeReceipt, ReceiptStatus
+    from bitnexus.node.protocol.outcomes import NodeReceipt
     from bitnexus.node.runtime.node import Node
     from bitnexus.node.system.limits.fair_scheduling import FairSemaphore
 
@@ -231,11 +232,33 @@ async def _selection(api: ApiContext, request: ApiRequest, history: HistoryQuery
 
 
 async def read_receipt(api: ApiContext, request: ApiRequest) -> Reply:
-    """Respond with the status of a transaction, and its receipt if it is committed."""
-    identifier = read_id(request.path)
-    await barrier(api.node, request)
+    """Respond with the status of a transaction, and its receipt if it is committed.
+
+    Raises DeclinedError for a decline. The `record` right alone does not disclose a balance.
+    """
+    node, client, identifier = api.node, request.client, read_id(request.path)
+    await barrier(node, request)
     async with api.lookups.take(request.source):
-        return await fetch_receipt_reply(api.node, identifier, request.client)
+        status = await own_status(client, node, await node.lookup(identifier))
+    sees_balances = bool(client.may - {Right.RECORD, Right.ADMINISTER, Right.LOCK})
+    raise_decline(status, client.users if sees_balances else (), node.account_at_hand)
+    return json_reply(_OK, lookup_shape(status))
+
+
+def _is_unscoped_and_valid(request: ApiRequest) -> bool:
+    with suppress(ProblemError):
+        return request.client.users is None and bool(read_id(request.path))
+    return False
+
+
+def _receipts_at_hand(node: Node, requests: Sequence[ApiRequest]) -> list[Reply | None]:
+    return [
+        None if status is None or status.decision else json_reply(_OK, lookup_shape(status))
+        for status in node.receipts_at_hand([read_id(request.path) for request in requests])
+    ]
+
+
+RECEIPT_BATCHING: Final = ReadBatching(_is_unscoped_and_valid, _receipts_at_hand)
 
 
 async def read_transaction_by_id(api: ApiContext, request: ApiRequest) -> Reply:
@@ -304,22 +327,6 @@ def _with_key_advice(detail: str, unknown_id: bytes) -> str:
         f"{detail}. To find a plain record by its key, use `bitnexus transaction --user USER"
         " --key KEY` or /api/v1/ledger/transactions-by-key/USER?key=KEY"
     )
-
-
-async def fetch_receipt_reply(node: Node, transaction_id: bytes, client: ApiClient) -> Reply:
-    """Respond with a transaction's status on this node, without a read barrier.
-
-    Raises DeclinedError for a decline. The `record` right alone does not disclose a balance.
-    """
-    status = await own_status(client, node, await node.lookup(transaction_id))
-    sees_balances = bool(client.may - {Right.RECORD, Right.ADMINISTER, Right.LOCK})
-    raise_decline(status, client.users if sees_balances else (), node.account_at_hand)
-    return receipt_reply(status)
-
-
-def receipt_reply(status: ReceiptStatus) -> Reply:
-    """Encode a transaction's status as a response."""
-    return json_reply(_OK, lookup_shape(status))
 
 
 async def read_block(api: ApiContext, request: ApiRequest) -> Reply:
@@ -426,7 +433,7 @@ async def wait_readable(node: Node, query: Query) -> int:
 def read_id(path: Mapping[str, str]) -> bytes:
     """Parse the UUID or the text id in a request path. Raises ProblemError."""
     try:
-        return id_to_uuid(path["id"]).bytes
+        return id_to_bytes(path["id"])
     except ValueError as error:
         raise fault_error(ProblemKind.INVALID_REQUEST, "path.id", str(error)) from None
 

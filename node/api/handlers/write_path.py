@@ -7,22 +7,23 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.api.access.account_rights import Authorizer
 from bitnexus.node.api.decoding.operation_decoder import slices
-from bitnexus.node.api.handlers.submit import submit_operations
+from bitnexus.node.api.handlers.pipeline import submit
 from bitnexus.node.api.messages.fast_responses import posted_bodies
 from bitnexus.node.api.messages.problems import HANDLED_ERRORS, error_problem, refusal_problem
 from bitnexus.node.books.account_views import Recorded
 from bitnexus.node.books.conflicts import ConflictExplainer
 from bitnexus.node.member.build_outcome import group_refusal
+from bitnexus.node.member.lock_guard import GUARD_MARK
 from bitnexus.node.protocol.account_types import encode_exact
 from bitnexus.node.protocol.input.operation_lists import items_of
-from bitnexus.node.protocol.outcomes import Decided, LedgerError, Refusal, RefusalReason, Wait
+from bitnexus.node.protocol.outcomes import Decided, LedgerError, Refusal, RefusalReason
 from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
 from bitnexus.node.protocol.shapes import Problem
 from bitnexus.node.runtime.dry_run import DryRun
@@ -61,21 +62,15 @@ class WriteCall:
         self._scope = request.client.users
         self._timeout_s = request.query.integer("timeout_ms") / 1000
         self._authorizer = Authorizer(api.node, request.client, field, self._timeout_s)
+        self._conflicts = ConflictExplainer(api.node.books, request.client)
 
-    @cached_property
-    def conflicts(self) -> ConflictExplainer:
-        """Explains this request's conflicts."""
-        return ConflictExplainer(self._api.node.books, self._request.client)
-
-    async def record(
-        self, members: _Members, *, is_group: bool = False, claim: bytes | None = None
-    ) -> list[Decided | Refusal]:
-        """Submit operations, unless any of them is forbidden. `claim` is recorded before them."""
+    async def record(self, members: _Members, *, is_group: bool = False) -> list[Decided | Refusal]:
+        """Submit operations, unless any of them is forbidden. A claim is recorded first."""
         checked = self._authorizer.representatives(members)
         if problem := await self._authorizer.first_rejection(checked):
             raise ProblemError(problem)
-        if claim is not None:
-            await self._record_claim(claim, transaction_id(members[0].raw))
+        if members[0].claim:
+            await self._record_claim(members[0].claim, transaction_id(members[0].raw))
         outcomes = await self._submit(members)
         if is_group and (refusal := group_refusal(outcomes)) is not None:
             raise ProblemError(await self._problem(refusal, members))
@@ -157,7 +152,7 @@ class WriteCall:
         return results
 
     async def _problem(self, refusal: Refusal, members: _Members) -> Problem:
-        return refusal_problem(await self.conflicts.explain(refusal, members))
+        return refusal_problem(await self._conflicts.explain(refusal, members))
 
     async def _record_claim(self, claim: bytes, payment_id: bytes) -> None:
         """Raise ProblemError unless the claim of an Idempotency-Key or its payment is recorded."""
@@ -189,15 +184,14 @@ class WriteCall:
     async def _submit(self, members: _Members) -> list[Decided | Refusal]:
         if not members:
             return []
-        outcomes = await submit_operations(
+        author, is_guarded = self._request.client.author, self._authorizer.is_guarded
+        outcomes = await submit(
             self._api,
             self._request,
             [one.raw for one in members],
             lambda place: members[place].path,
-            Wait.COMMITTED,
-            is_ordered=self._is_list,
-            has_format=True,
-            is_guarded=self._authorizer.is_guarded,
+            author=GUARD_MARK + author if is_guarded else author,
+            is_ordered=self._is_list or is_guarded,
             writes=members,
         )
         return cast("list[Decided | Refusal]", outcomes)

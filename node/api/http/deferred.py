@@ -13,6 +13,7 @@ from bitnexus.node.api.messages.problems import (
     problem_reply,
     retryable_problem,
 )
+from bitnexus.node.api.routes import RouteKind
 from bitnexus.node.system.aio.failure_guard import Guard
 
 if TYPE_CHECKING:
@@ -69,21 +70,16 @@ class DeferredJob(Job):
         is_known: bool,
     ) -> None:
         """Start waiting. `is_known` is True if the node accepts the token in its present state."""
-        super().__init__(service)
+        super().__init__(service, RouteKind.READ)
         self._is_known = is_known
-        self._connections.append(connection)
+        self._requests[connection] = None
         connection.job = self
         connection.trace.enter("leader")
-        self._cancel = service.start(self._wait(call, resume)).cancel
-
-    def leave(self, connection: Requester) -> None:
-        """Stop waiting."""
-        self._connections.remove(connection)
-        self._cancel()
+        self._task = service.start(self._wait(call, resume))
 
     async def _wait(self, call: RouteMatch, resume: Callable[[], None]) -> None:
         node, query = self._service.api.node, call.query
-        with Guard(partial(self.fail, self._connections)):
+        with Guard(partial(self.fail, self._requests)):
             cause = node.token_state.damage or node.obstacle
             if not cause and not self._is_known and node.token_state.is_behind:
                 cause = node.no_space_reason  # the node cannot save the token's block
@@ -98,5 +94,5 @@ class DeferredJob(Job):
                 self.respond_all(error_reply(error) if is_read else catching_up(str(error)))
                 return
             node.token_state.note_caught_up()
-            if self._connections and self._connections[0].job is self:
+            if any(connection.job is self for connection in self._requests):
                 resume()

@@ -1,165 +1,165 @@
-"""Runs the single transfers, holds and follow-ups of every token, without a task if possible.
+"""Runs the stages of `handlers.pipeline` for a batch of single writes, without a task.
 
-The requests that one client sends to one route in one event-loop iteration form a batch. A batch
-has two steps, and both are charged to its client by the fair scheduler. The first step decodes,
-authorizes and submits the requests, and the second step responds. A request that must wait or is
-rejected in the first step goes to its route's handler, which produces all error responses.
+A task and its timers cost more than the rest of such a request. The first step admits and submits
+the requests, and a later step responds to each run of outcomes. The fair scheduler charges the
+steps to the batch's source. The claims of `Idempotency-Key` headers are submitted before their
+payments, so they add one step and one commit to a batch.
 """
 
 from __future__ import annotations
 
-import asyncio
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.node.api.decoding.transaction_decoder import MAX_AT_ONCE_BYTES
-from bitnexus.node.api.handlers.context import ApiRequest
-from bitnexus.node.api.handlers.single_payments import admit, read_reply, replies_at_hand
-from bitnexus.node.api.http.jobs import SingleJob, SubmitJob
-from bitnexus.node.api.messages.problems import HANDLED_ERRORS, error_reply
-from bitnexus.node.api.messages.replays import mark_replayed
-from bitnexus.node.protocol.outcomes import Wait
+from bitnexus.node.api.handlers.pipeline import SubmitLog, wait_of
+from bitnexus.node.api.http.jobs import BatchJob, SingleJob
+from bitnexus.node.api.messages.reply import Reply
+from bitnexus.node.protocol.outcomes import Refusal
 from bitnexus.node.system.aio.failure_guard import Guard
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
 
     from bitnexus.node.api.decoding.fast_decoder import Requested
+    from bitnexus.node.api.handlers.context import ApiRequest
+    from bitnexus.node.api.handlers.pipeline import WriteBatching
     from bitnexus.node.api.http.jobs import JobOwner, Requester
-    from bitnexus.node.api.http.routing import RouteMatch
-    from bitnexus.node.keys.access import ApiClient
-    from bitnexus.node.protocol.outcomes import Decided, Outcome, Refusal
+    from bitnexus.node.api.routes import Route
+    from bitnexus.node.member.pending_submissions import Submission
+    from bitnexus.node.protocol.outcomes import Outcome
+
+    _Settled = dict[Requester, tuple[Requested, Outcome]]
 
 MAX_WRITES: Final = 64
-"""The maximum number of requests per batch, so that each step takes a few milliseconds."""
+"""The maximum number of operations per batch, so that each step takes a few milliseconds."""
 
 
-class WriteBatcher:
-    """Groups the single payments of one event-loop iteration by client, source and query."""
+class _Submit(NamedTuple):
+    """The requests of one call to the node, by slot. A settled or closed connection is None."""
 
-    def __init__(self, service: JobOwner) -> None:
-        self._service = service
-        self._batches: list[WriteBatch] = []
-        self._joinable: dict[tuple[int, str, int], WriteBatch] = {}
+    connections: list[Requester | None]
+    members: list[Requested]
+    log: SubmitLog | None
+    """None for claims, which the client has not requested."""
 
-    def join(
-        self, connection: Requester, client: ApiClient, source: str, call: RouteMatch, body: bytes
+
+class WriteBatch(BatchJob):
+    """The single operations of one client, or the single records of all clients."""
+
+    def __init__(
+        self, service: JobOwner, route: Route, first: ApiRequest, batching: WriteBatching
     ) -> None:
-        """Add a request to its batch. Routes never share a query object."""
-        key = id(client), source, id(call.query)
-        batch = self._joinable.get(key)
-        if batch is None or batch.is_full:
-            if not self._batches:
-                asyncio.get_running_loop().call_soon(self._begin_all)
-            batch = self._joinable[key] = WriteBatch(self._service, client, source, call)
-            self._batches.append(batch)
-        batch.join(connection, client, body)
-        batch.paths[connection] = call.path
-
-    def _begin_all(self) -> None:
-        batches, self._batches, self._joinable = self._batches, [], {}
-        for batch in batches:
-            batch.begin()
-
-
-class WriteBatch(SubmitJob):
-    """Single payments of one client and one route."""
-
-    def __init__(self, service: JobOwner, client: ApiClient, source: str, call: RouteMatch) -> None:
-        super().__init__(service, call.query)
-        assert call.route is not None
-        assert call.route.payment is not None
-        self.paths: dict[Requester, Mapping[str, str]] = {}
-        """The path parameters of each request, until the batch starts."""
-        self._kind, self._handler = call.route.payment, call.route.handler
-        self._client, self._source = client, source
-        self._began_s = time.monotonic()
-        self._admitted: list[Requested] = []
-
-    @property
-    def is_full(self) -> bool:
-        """True if the batch has reached its count or size limit."""
-        return len(self._items) >= MAX_WRITES or self._size_bytes >= MAX_AT_ONCE_BYTES
+        super().__init__(service, route, first.query)
+        self._batching = batching
+        self._source = self._author = ""
+        if batching.operation:
+            self._source, self._author = first.source, first.client.author
+            self._max_requests, self._max_bytes = MAX_WRITES, MAX_AT_ONCE_BYTES
+        self._ends_s = time.monotonic() + first.query.integer("timeout_ms") / 1000
+        self._submits: list[tuple[_Submit, Submission]] = []
 
     def begin(self) -> None:
         """Schedule the first step."""
-        self._service.api.fair.run(self._source, self._admit)
+        self._service.api.fair.run(self._source, partial(self.run_step, self._admit))
+
+    def leave(self, connection: Requester) -> None:
+        """Withdraw a connection's transaction, so that the node stops retrying it."""
+        super().leave(connection)
+        for submit, call in self._submits:
+            if connection in submit.connections:
+                slot = submit.connections.index(connection)
+                submit.connections[slot] = None
+                if submit.log is not None:
+                    submit.log.abandon([slot])
+                self._service.api.node.abandon(call, slot)
 
     def _admit(self) -> None:
-        node, paths = self._service.api.node, [self.paths[one] for one in self._connections]
-        self.paths.clear()
-        if not paths:
+        left_s, requests = self._ends_s - time.monotonic(), list(self._requests.values())
+        members: Sequence[Requested | None] = [None] * len(requests)
+        if left_s > 0:
+            members = self._batching.admit(self._service.api.node, requests)
+        ready, unclaimed = {}, {}
+        for connection, member in zip(list(self._requests), members, strict=True):
+            if member is None:
+                self.hand_over(connection)
+            elif member.claim:
+                unclaimed[connection] = member
+            else:
+                ready[connection] = member
+        self._submit(ready, left_s)
+        self._submit(unclaimed, left_s, are_claims=True)
+
+    def _submit(
+        self, admitted: dict[Requester, Requested], left_s: float, *, are_claims: bool = False
+    ) -> None:
+        if not admitted:
             return
-        with Guard(partial(self.fail, self._connections)):
-            left_s = self._began_s + self._query.integer("timeout_ms") / 1000 - time.monotonic()
-            try:
-                members: Sequence[Requested | None] = [None] * len(paths)
-                if left_s > 0 and not node.is_full:
-                    members = admit(node, self._client, self._kind, self._items, paths)
-                self._hand_over(members, paths)
-                self._admitted = writes = [one for one in members if one is not None]
-                self._submit([one.raw for one in writes], Wait.COMMITTED, left_s, writes)
-            except HANDLED_ERRORS as error:
-                self.respond_all(error_reply(error))
+        node, members, log = self._service.api.node, list(admitted.values()), None
+        raws = [member.claim if are_claims else member.raw for member in members]
+        if not are_claims:
+            requests = [self._requests[connection] for connection in admitted]
+            log = SubmitLog(node, requests, raws, members if self._batching.operation else ())
+        submit = _Submit(list(admitted), members, log)
+        call = node.begin_submit(
+            raws,
+            wait=wait_of(self._query),
+            timeout_s=left_s,
+            author="" if are_claims else self._author,
+            on_settled=partial(self._on_settled, submit),
+        )
+        self._submits.append((submit, call))
 
-    def _hand_over(
-        self, members: Sequence[Requested | None], paths: Sequence[Mapping[str, str]]
-    ) -> None:
-        """Move each request that was not admitted to a job of its own."""
-        requests = zip(members, self._connections, paths, self._items, strict=True)
-        for _, connection, path, body in [one for one in requests if one[0] is None]:
-            self.leave(connection)
-            request = ApiRequest(
-                path,
-                self._query,
-                body,
-                self._client,
-                self._source,
-                method="POST",
-                began_s=self._began_s,
-                trace=connection.trace,
-            )
-            self._job_for(connection).begin(self._handler, request)
+    def _on_settled(self, submit: _Submit, slot: int, outcomes: Sequence[Outcome]) -> None:
+        """Schedule the next step for a run of outcomes. Exceptions must not reach the node."""
+        run = slice(slot, slot + len(outcomes))
+        connections = submit.connections[run]
+        submit.connections[run] = [None] * len(outcomes)
+        with Guard(partial(self.fail, connections)):
+            if submit.log is not None:
+                submit.log.settle(slot, outcomes)
+            step = partial(self._continue, submit, connections, submit.members[run], outcomes)
+            if self._batching.operation:
+                self._service.api.fair.run(self._source, partial(self.run_step, step, connections))
+            else:
+                step()  # A receipt costs less than its scheduling.
 
-    def _report(
+    def _continue(
         self,
-        slot: int,
-        connections: Sequence[Requester | None],
-        outcomes: Sequence[Outcome],
-        *,
-        is_replayed: bool,
-    ) -> None:
-        """Schedule the second step."""
-        for connection in connections:
-            if connection is not None and connection.job is self:
-                connection.trace.settle()
-        members = self._admitted[slot : slot + len(outcomes)]
-        decided = cast("Sequence[Decided | Refusal]", outcomes)
-        respond = partial(self._respond, connections, members, decided, is_replayed=is_replayed)
-        self._service.api.fair.run(self._source, respond)
-
-    def _respond(
-        self,
+        submit: _Submit,
         connections: Sequence[Requester | None],
         members: Sequence[Requested],
-        outcomes: Sequence[Decided | Refusal],
-        *,
-        is_replayed: bool,
+        outcomes: Sequence[Outcome],
     ) -> None:
-        node, client = self._service.api.node, self._client
-        with Guard(partial(self.fail, connections)):
-            replies = replies_at_hand(node, client.users, members, outcomes)
-            for connection, reply, member, outcome in zip(
-                connections, replies, members, outcomes, strict=True
-            ):
-                if connection is None or connection.job is not self:
-                    continue
-                if reply is None:
-                    read = partial(read_reply, node, client, member, outcome)
-                    self._job_for(connection).finish_write(read, is_replayed=is_replayed)
-                else:
-                    connection.respond(mark_replayed(reply) if is_replayed else reply)
+        """Continue with the requests whose clients are still waiting."""
+        settled = {
+            connection: (member, outcome)
+            for connection, member, outcome in zip(connections, members, outcomes, strict=True)
+            if connection is not None and connection.job is self
+        }
+        if submit.log is None:
+            self._submit_claimed(settled)
+        elif settled:
+            self._render(settled)
 
-    def _job_for(self, connection: Requester) -> SingleJob:
-        return SingleJob(self._service, connection, self._source, stopping=self.stopping)
+    def _submit_claimed(self, settled: _Settled) -> None:
+        claimed = {}
+        for connection, (member, outcome) in settled.items():
+            if isinstance(outcome, Refusal):
+                self.hand_over(connection)
+            else:
+                claimed[connection] = member
+        self._submit(claimed, max(0.0, self._ends_s - time.monotonic()))
+
+    def _render(self, settled: _Settled) -> None:
+        requests = [self._requests[connection] for connection in settled]
+        members, outcomes = zip(*settled.values(), strict=True)
+        replies = self._batching.render(self._service.api.node, requests, members, outcomes)
+        for connection, reply in zip(settled, replies, strict=True):
+            if isinstance(reply, Reply):
+                self.respond(connection, reply)
+            else:
+                source = self._requests.pop(connection).source
+                job = SingleJob(self._service, connection, source, self.kind)
+                job.start(partial(self._service.api.fair.pace, source, reply))

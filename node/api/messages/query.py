@@ -101,6 +101,10 @@ class Query:
         assert isinstance(value, str)
         return value
 
+    def with_choice(self, name: str, value: str) -> Query:
+        """Return a copy in which a `ChoiceParam` has another value."""
+        return Query(self._values | {name: value})
+
     def optional_choice(self, name: str) -> str | None:
         """Return the value of a `ChoiceParam` without a default, or None if it was omitted."""
         return None if self._values[name] is None else self.choice(name)

@@ -34,8 +34,6 @@ class ApiRequest(msgspec.Struct, frozen=True):
     began_s: float = msgspec.field(default_factory=lambda: time.monotonic())  # noqa: PLW0108 - freezegun replaces the function
     on_submit: Callable[[], None] = _keep
     """Ends the period in which a timeout can refuse the request."""
-    replays: list[bool] | None = None
-    """For each submit of a write, whether all of its outcomes were already recorded."""
     digest: bytes = b""
     """The digest of the request's token, or empty if it has none."""
     trace: RequestTrace = msgspec.field(default_factory=RequestTrace)

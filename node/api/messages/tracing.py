@@ -47,7 +47,8 @@ class RequestTrace(msgspec.Struct, gc=False):
     phases: tuple[tuple[Phase, float], ...] = ()
     transaction: bytes = b""
     """The first transaction that the request has submitted."""
-    open_submits: int = 0
+    is_replay: bool | None = None
+    """True if this node had applied all outcomes before their submits. None without an outcome."""
     has_denied_item: bool = False
     """True if the response is a list in which an item has the status 403."""
     is_audited: bool = False
@@ -65,16 +66,13 @@ class RequestTrace(msgspec.Struct, gc=False):
 
     def submit(self, transaction: bytes) -> None:
         """Begin to wait for the commit of a submit that starts with `transaction`."""
-        self.open_submits += 1
-        if self.open_submits == 1:
-            self.transaction = self.transaction or transaction
-            self.phases += (("commit", time.monotonic()),)
+        self.transaction = self.transaction or transaction
+        self.phases += (("commit", time.monotonic()),)
 
-    def settle(self) -> None:
-        """End the wait for a submit. The groups of one request are submitted concurrently."""
-        self.open_submits -= 1
-        if not self.open_submits:
-            self.enter("work")
+    def settle(self, *, is_replay: bool) -> None:
+        """End the wait for a submit."""
+        self.is_replay = is_replay and self.is_replay is not False
+        self.phases += (("work", time.monotonic()),)
 
     def durations_s(self, ended_s: float, leader_since_s: float) -> dict[Phase, float]:
         """Return the time of each phase. Any wait before `leader_since_s` was for a leader."""

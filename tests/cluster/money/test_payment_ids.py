@@ -8,7 +8,8 @@ from bitnexus.node.api.routes import ROUTES
 from tests.cluster.money.interfaces import RefusedError, fresh, open_accounts
 from tests.node.access_stage import bearer
 
-KINDS = [route.payment for route in ROUTES if route.payment]
+KINDS = [route.batching.operation for route in ROUTES if route.records and route.batching]
+KINDS.remove(None)  # plain records
 OVER_HTTP = ["http", "batch", "group", "groups"]
 CLIENTS = ["command", "python", "memory", "embedded", "typescript", "elixir"]
 
@@ -48,10 +49,10 @@ def test_each_transfer_of_a_batch_needs_an_id(http):
 
 
 def test_the_tables_cover_every_route_that_records():
-    others = {route.operation_id for route in ROUTES if route.records and not route.payment}
+    others = {route.operation_id for route in ROUTES if route.records and not route.batching}
     lists = {"transferBatch", "recordOperations"}
     without_money = {"openAccount", "updateAccount", "lockPeriod"}
-    assert others == lists | without_money | {"recordTransactions", "recordBatch"}
+    assert others == lists | without_money | {"recordBatch"}
 
 
 @pytest.mark.parametrize("via", CLIENTS, indirect=True)

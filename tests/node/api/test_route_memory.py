@@ -156,8 +156,7 @@ async def test_refused_request_is_freed(stage, route):
 
 
 async def test_request_that_misses_its_deadline_is_freed(stage, route, monkeypatch):
-    for module in ("http.jobs", "read_deadline"):
-        monkeypatch.setattr(f"bitnexus.node.api.{module}.GRACE_S", -1)
+    monkeypatch.setattr("bitnexus.node.api.http.jobs.GRACE_S", -1)
     with without_collector():
         for case, body in cases_of(stage, route):
             await send(stage, encode(route, case, body, stage.tokens["admin"], 1))

@@ -7,7 +7,7 @@ import pytest
 import pytest_asyncio
 
 from bitnexus import DeclinedError
-from bitnexus.node.api.http.jobs import AccountBatch
+from bitnexus.node.api.http.jobs import ReadBatch
 from bitnexus.node.api.streams.events import EventFeed
 from bitnexus.node.books import (
     account_reads,
@@ -180,8 +180,8 @@ async def test_an_index_that_lists_a_foreign_follow_up_fails_the_page(books, mon
 
 
 async def test_a_scoped_token_reads_only_its_own_balances_in_a_batch(books, monkeypatch):
-    batched, join = [], AccountBatch.join
-    monkeypatch.setattr(AccountBatch, "join", lambda *call: batched.append(call[-1]) or join(*call))
+    batched, join = [], ReadBatch.join
+    monkeypatch.setattr(ReadBatch, "join", lambda *call: batched.append(call[-1]) or join(*call))
     expected = {PAYER: 200, "ada-wallet": 200, "ada-none": 404, "eve-wallet": 403, "eve-none": 403}
     for name, status in expected.items():
         path = f"accounts/{name}"
@@ -190,14 +190,12 @@ async def test_a_scoped_token_reads_only_its_own_balances_in_a_batch(books, monk
         if response.is_success:
             single = await books.get(path, token="ada", at_index=books.node.applied_index)
             assert single.content == response.content
-    assert [PAYER.encode(), b"ada-wallet", b"ada-none"] == batched
+    assert [PAYER, "ada-wallet", "ada-none"] == [request.path["account"] for request in batched]
 
 
 async def test_uncached_balances_of_two_tokens_at_one_address_queue_separately(books, monkeypatch):
-    sources, fetch = set(), AccountBatch._fetch_in_slot
-    monkeypatch.setattr(
-        AccountBatch, "_fetch_in_slot", lambda *call: sources.add(call[-1]) or fetch(*call)
-    )
+    sources, take = set(), books.api.lookups.take
+    monkeypatch.setattr(books.api.lookups, "take", lambda key: sources.add(key) or take(key))
     for token in ("ada", "admin"):
         assert 404 == (await books.get("accounts/ada-none", token=token)).status_code
     assert 2 == len(sources)

@@ -138,9 +138,8 @@ async def test_refund_that_commits_without_a_response(books, logged, monkeypatch
         return [Refusal(outcome.id, RefusalReason.UNKNOWN, "timed out")]
 
     monkeypatch.setattr(books.node, "submit", lose)
-    options = {"token": "shop", "headers": {"Idempotency-Key": "needs-a-task"}}
-    body = {"id": "0190a5d0-c8e2-7cc0-8a9b-000000000017"}
-    request = asyncio.create_task(books.post(f"transfers/{paid}/reverse", body, **options))
+    body = {"metadata": "x" * 20_000}  # too large for a batch, so the request has a task
+    request = asyncio.create_task(books.post(f"transfers/{paid}/reverse", body, token="shop"))
     handler = await committed
     before = logged("event client original")
     (timed_out.set if ending == "timeout" else handler.cancel)()  # as after a connection reset

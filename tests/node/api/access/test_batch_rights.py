@@ -8,19 +8,21 @@ import pytest
 from bitnexus.consensus.accounts.fast_path import count_simple
 from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS
 from bitnexus.node.api.decoding.operation_decoder import read_operation
-from bitnexus.node.api.handlers.single_payments import admit
+from bitnexus.node.api.handlers.account_writes import payment_batching
+from bitnexus.node.api.messages.request import ApiRequest
 from bitnexus.node.keys.access import ApiClient, Users
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.runtime.write_budget import ACCOUNT_BYTES, MAX_BYTES
 
-NODE = SimpleNamespace(chain_format=2, next_timestamp_us=0)
+NODE = SimpleNamespace(chain_format=2, next_timestamp_us=0, is_full=False)
 PAYMENT = {"key": "k", "from": "a", "to": "b", "amount": "1", "currency": "EUR"}
 PAYER = ApiClient("payer", frozenset({Right.PAY}))
 
 
 def admitted(client, last):
     bodies = [json.dumps(one).encode() for one in (PAYMENT, PAYMENT, PAYMENT | last)]
-    return [one is not None for one in admit(NODE, client, "transfer", bodies, [{}] * 3)]
+    requests = [ApiRequest({}, None, body, client) for body in bodies]
+    return [member is not None for member in payment_batching("transfer").admit(NODE, requests)]
 
 
 @pytest.mark.parametrize(

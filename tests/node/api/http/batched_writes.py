@@ -6,9 +6,10 @@ import json
 from dataclasses import replace
 from unittest.mock import Mock
 
-from bitnexus.node.api.http import write_batches
+from bitnexus.node.api.http.batcher import Batcher
 from bitnexus.node.api.http.parser import parse_line
 from bitnexus.node.api.http.routing import Router
+from bitnexus.node.api.messages.request import ApiRequest
 from bitnexus.node.api.messages.tracing import begin_trace
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.keys.access import ApiClient
@@ -43,13 +44,16 @@ class Writes:
     def __init__(self, books):
         self.fair = FairScheduler(clock=itertools.count().__next__)
         service = Mock(api=replace(books.api, fair=self.fair), start=asyncio.create_task)
-        self._batcher, self._router = write_batches.WriteBatcher(service), Router(ROUTES)
+        self._batcher, self._router = Batcher(service), Router(ROUTES)
 
-    def send(self, body, client=ADMIN, source="admin"):
+    def send(self, body, client=ADMIN, source="admin", key=None):
         line = parse_line(b"POST /api/v1/ledger/transfers?timeout_ms=60000 HTTP/1.1")
         sender = Sender()
         call = self._router.find(line)
-        self._batcher.join(
-            sender, client, source, call, json.dumps(with_ids("transfers", body)).encode()
+        headers = ((b"idempotency-key", key.encode()),) if key else ()
+        text = json.dumps(body if key else with_ids("transfers", body)).encode()
+        request = ApiRequest(
+            {}, call.query, text, client, source, headers=headers, trace=sender.trace
         )
+        assert self._batcher.join(sender, call.route, request)
         return sender

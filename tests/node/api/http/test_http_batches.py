@@ -67,11 +67,11 @@ async def test_submits_of_one_iteration_are_one_call_in_arrival_order(stage):
 async def test_submits_with_different_options_are_not_batched(stage):
     line = b"POST " + TRANSACTIONS.encode()
     soon = submit(body("alice")).replace(line, line + b"?wait=accepted")
-    quick = submit(body("alice")).replace(line, line + b"?timeout_ms=7")
-    answers = await ask_at_once(stage, submit(body("alice")), soon, quick, soon)
+    patient = submit(body("alice")).replace(line, line + b"?timeout_ms=60000")
+    answers = await ask_at_once(stage, submit(body("alice")), soon, patient, soon)
     assert [201, 202, 201, 202] == statuses(answers)
-    assert [(1, Wait.COMMITTED, 10.0), (2, Wait.ACCEPTED, 10.0), (1, Wait.COMMITTED, 0.007)] == [
-        (len(transactions), wait, timeout_s) for transactions, wait, timeout_s in stage.node.submits
+    assert [(1, Wait.COMMITTED, False), (2, Wait.ACCEPTED, False), (1, Wait.COMMITTED, True)] == [
+        (len(raws), wait, timeout_s > 10) for raws, wait, timeout_s in stage.node.submits
     ]
 
 
@@ -131,7 +131,7 @@ async def test_error_in_one_response_does_not_affect_other_responses(stage, monk
             raise ZeroDivisionError
         return make(outcomes)
 
-    monkeypatch.setattr("bitnexus.node.api.http.jobs.single_replies", fail_once)
+    monkeypatch.setattr("bitnexus.node.api.handlers.submit.single_replies", fail_once)
     assert [500, 201, 201] == statuses(await ask_at_once(stage, *[submit()] * 3))
     assert [ZeroDivisionError] == [type(fault) for fault in stage.faults]
     stage.faults.clear()

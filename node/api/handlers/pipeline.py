@@ -1,0 +1,141 @@
+"""The part of the write pipeline that all routes share: the submit, and the refusal at overload.
+
+A write is decoded, authorized, submitted and rendered. If its route has a `WriteBatching`, the
+server runs these stages for a list of requests, without a task. A request that must wait, or is
+rejected, continues in the route's handler, which calls the same functions with a list of one.
+"""
+
+from __future__ import annotations
+
+from itertools import repeat
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from bitnexus.consensus.accounts.signatures import verify_signatures
+from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error, full_problem
+from bitnexus.node.api.messages.query import IntParam
+from bitnexus.node.protocol.outcomes import Decided, NodeReceipt, Wait
+from bitnexus.node.protocol.shapes import MAX_TIMEOUT_MS
+from bitnexus.node.runtime.audit_log import AuditedSubmit, Sender, audited_places
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from bitnexus.node.api.decoding.fast_decoder import Requested
+    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
+    from bitnexus.node.api.messages.query import Query
+    from bitnexus.node.api.messages.reply import Reply
+    from bitnexus.node.protocol.outcomes import Outcome
+    from bitnexus.node.runtime.node import Node
+
+    Requests = Sequence[ApiRequest]
+    Rendered = list[Reply | Callable[[], Awaitable[Reply]]]
+
+DEFAULT_TIMEOUT_MS: Final = 10_000
+TIMEOUT: Final = IntParam(
+    "timeout_ms", 1, MAX_TIMEOUT_MS, DEFAULT_TIMEOUT_MS, "The maximum wait in milliseconds"
+)
+
+
+class WriteBatching(NamedTuple):
+    """The stages of a route whose requests have one transaction each. Neither stage waits."""
+
+    admit: Callable[[Node, Requests], Sequence[Requested | None]]
+    """Decodes and authorizes requests. None leaves a request to the route's handler."""
+    render: Callable[[Node, Requests, Sequence[Requested], Sequence[Outcome]], Rendered]
+    """Returns each response, or a coroutine function if the response must read the chain."""
+    operation: str | None = None
+    """The kind of operation. Plain records have none and no author, so clients share a batch."""
+
+
+class SubmitLog:
+    """Records one submit in the audit log and in the traces, which also mark the replays.
+
+    The submit has either one request, or one request for each transaction.
+    """
+
+    def __init__(
+        self, node: Node, requests: Requests, raws: Sequence[bytes], writes: Sequence[Requested]
+    ) -> None:
+        """Log the start of the submit. `writes` describes `raws`, unless they are records."""
+        self._applied_index = node.applied_index
+        self._traces = traces = [request.trace for request in requests]
+        for trace, raw in zip(traces, raws, strict=False):
+            trace.submit(raw)
+        each = len(raws) // len(requests)
+        senders = {
+            slot: Sender(requests[slot // each].client.name, traces[slot // each].ids)
+            for slot in audited_places(node, writes, [trace.is_audited for trace in traces] * each)
+        }
+        self._audit = AuditedSubmit(node, senders, raws, writes) if senders else None
+
+    def settle(self, slot: int, outcomes: Sequence[Outcome]) -> None:
+        """Log the outcomes of one request, or of consecutive requests that share a block."""
+        if self._audit is not None:
+            self._audit.settle(slot, outcomes)
+        are_replays = all(map(_is_replay, outcomes, repeat(self._applied_index)))
+        for trace in self._traces[slot : slot + len(outcomes)]:
+            trace.settle(is_replay=are_replays)
+
+    def abandon(self, slots: Sequence[int], *, is_refused: bool = False) -> None:
+        """Log that some outcomes are no longer awaited, or that a signature was invalid."""
+        if self._audit is not None:
+            self._audit.abandon(slots, is_refused=is_refused)
+
+
+async def submit(
+    api: ApiContext,
+    request: ApiRequest,
+    raws: Sequence[bytes],
+    path_of: Callable[[int], str],
+    *,
+    author: str,
+    is_ordered: bool,
+    writes: Sequence[Requested] = (),
+) -> list[Outcome]:
+    """Submit one request's transactions. Raises ProblemError if a signature is invalid.
+
+    `path_of` locates a transaction in the request's body.
+    """
+    node, wait, left_s = api.node, wait_of(request.query), request.begin_submit()
+    log = SubmitLog(node, [request], raws, writes)
+    try:
+        outcomes = await node.submit(
+            raws, wait=wait, timeout_s=left_s, is_ordered=is_ordered, author=author
+        )
+    except InvalidTransactionError:
+        log.abandon(range(len(raws)), is_refused=True)
+        for place, raw in enumerate(raws):
+            await api.fair.take(request.source)
+            _check_signatures(node, raw, path_of(place))
+        raise
+    except BaseException:  # the client has disconnected, or the node is stopping
+        log.abandon(range(len(raws)))
+        raise
+    log.settle(0, outcomes)
+    return outcomes
+
+
+def wait_of(query: Query) -> Wait:
+    """Return the event that a write waits for. Only records can choose it."""
+    return Wait(query.choice("wait")) if "wait" in query else Wait.COMMITTED
+
+
+async def refuse_slowly_while_full(api: ApiContext) -> None:
+    """Refuse at a limited rate, because a client that ignores Retry-After resends immediately."""
+    if api.node.is_full:
+        await api.refusals.take()
+        raise ProblemError(full_problem())
+
+
+def _is_replay(outcome: Outcome, applied_index: int) -> bool:
+    receipt = outcome.receipt if type(outcome) is Decided else outcome
+    return type(receipt) is NodeReceipt and receipt.index <= applied_index
+
+
+def _check_signatures(node: Node, raw: bytes, path: str) -> None:
+    try:
+        verify_signatures(node.cluster_id, raw)
+    except InvalidTransactionError as error:
+        place = f"{path}.{error.field}"
+        raise fault_error(ProblemKind.INVALID_CONTENT, place, error.detail) from None
