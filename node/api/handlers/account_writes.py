@@ -79,7 +79,7 @@ async def record_payment(kind: str, api: ApiContext, request: ApiRequest) -> Rep
 
 def payment_batching(kind: str) -> WriteBatching:
     """Return the stages of `record_payment` for the requests of one client."""
-    return WriteBatching(partial(_admit, kind), _render, kind)
+    return WriteBatching(lambda _request: True, partial(_admit, kind), _render, kind)
 
 
 async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
@@ -164,7 +164,7 @@ def _render(
     scope = requests[0].client.users
     holds = [(each.original and node.hold_at_hand(each.original)) or b"" for each in members]
     small = [hold if len(hold) <= SMALL_ORIGINAL_BYTES else b"" for hold in holds]
-    replies: Rendered = []
+    replies: list[Reply | Callable[[], Awaitable[Reply]]] = []
     for place, body in enumerate(posted_bodies(outcomes, scope, small)):
         outcome = outcomes[place]
         if body is not None:

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.node import Node
 
     Requests = Sequence[ApiRequest]
-    Rendered = list[Reply | Callable[[], Awaitable[Reply]]]
+    Rendered = Sequence[Reply | Callable[[], Awaitable[Reply]]]
 
 DEFAULT_TIMEOUT_MS: Final = 10_000
 TIMEOUT: Final = IntParam(
@@ -38,8 +38,10 @@ TIMEOUT: Final = IntParam(
 
 
 class WriteBatching(NamedTuple):
-    """The stages of a route whose requests have one transaction each. Neither stage waits."""
+    """The stages of a route whose requests have one transaction each. No stage waits."""
 
+    accepts: Callable[[ApiRequest], bool]
+    """Returns False if a request must go to the handler at once."""
     admit: Callable[[Node, Requests], Sequence[Requested | None]]
     """Decodes and authorizes requests. None leaves a request to the route's handler."""
     render: Callable[[Node, Requests, Sequence[Requested], Sequence[Outcome]], Rendered]

@@ -108,22 +108,23 @@ async def record_batch(api: ApiContext, request: ApiRequest) -> Reply:
     return await record_transactions(api, request)
 
 
+def _has_no_scope_or_key(request: ApiRequest) -> bool:
+    return request.client.users is None and IDEMPOTENCY_KEY not in dict(request.headers)
+
+
 def _admit(node: Node, requests: Sequence[ApiRequest]) -> Sequence[Requested | None]:
-    """Decode the single plain records that have neither a scope nor an Idempotency-Key."""
+    """Decode the bodies that are single plain records."""
     if node.is_full:
         raise ProblemError(full_problem())
-    bodies = [
-        request.body
-        for request in requests
-        if request.client.users is None and IDEMPOTENCY_KEY not in dict(request.headers)
-    ]
-    if len(bodies) == len(requests) and (raws := read_plain_singles(bodies, new_transaction_ids)):
+    if raws := read_plain_singles([request.body for request in requests], new_transaction_ids):
         return [Requested(raw, "record", raw=raw) for raw in raws]
-    return [_admit(node, [request])[0] for request in requests] if requests[1:] else [None]
+    return [_admit(node, [request])[0] for request in requests] if len(requests) > 1 else [None]
 
 
 RECORD_BATCHING: Final = WriteBatching(
-    _admit, lambda _node, _requests, _members, outcomes: single_replies(outcomes)
+    _has_no_scope_or_key,
+    _admit,
+    lambda _node, _requests, _members, outcomes: single_replies(outcomes),
 )
 
 

@@ -27,13 +27,10 @@ class Batcher:
     def join(self, connection: Requester, route: Route, request: ApiRequest) -> bool:
         """Add a request to its batch. Return False if it must run individually."""
         batching = route.batching
-        key: object = request.query  # routes never share a query object
-        if batching is None:
+        if batching is None or not batching.accepts(request):
             return False
-        if isinstance(batching, ReadBatching):
-            if not batching.accepts(request):
-                return False
-        elif batching.operation:
+        key: object = request.query  # routes never share a query object
+        if not isinstance(batching, ReadBatching) and batching.operation:
             key = request.query, id(request.client), request.source
         if (batch := self._joinable.get(key)) is None:
             if isinstance(batching, ReadBatching):

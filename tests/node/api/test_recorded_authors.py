@@ -7,7 +7,7 @@ import pytest
 from bitnexus import DeclinedError
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.decisions import author_of, is_decision
-from bitnexus.node.api.routes import ROUTES, is_submit
+from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.protocol.input.identifiers import id_to_bytes
 from bitnexus.node.protocol.rights import ALL_RIGHTS
 from bitnexus.testing import AsyncMemoryLedger
@@ -57,9 +57,7 @@ async def test_every_write_route_records_its_token(tmp_path):
         bank, ada, shop = await books.open()
         assert {None} == set((await authors_after(node, 0)).values()), "calls in the process"
         cases = writes(bank, ada, shop)
-        routes = {
-            f"{one.method} {one.path.split('ledger/')[1]}" for one in filter(is_submit, ROUTES)
-        }
+        routes = {f"{one.method} {one.path.split('ledger/')[1]}" for one in ROUTES if one.records}
         assert routes == {route for route, _, _ in cases}
         for number, (route, body, count) in enumerate(cases):
             method, path = route.format(id="hold", account=ada).split()
