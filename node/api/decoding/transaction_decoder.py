@@ -52,7 +52,9 @@ from bitnexus.node.protocol.json_types import Signatures
 from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
+
+    _NewIds = Callable[[int], list[bytes]]
 
 MAX_TEXT_BYTES: Final = 8 * MAX_TRANSACTION_BYTES
 """The size limit for one transaction's JSON. Escapes expand a string at most sixfold."""
@@ -207,7 +209,7 @@ class _Notes(NamedTuple):
         )
 
 
-async def read_submission(body: bytes, new_ids: Callable[[int], list[bytes]]) -> SubmitBody:
+async def read_submission(body: bytes, new_ids: _NewIds) -> SubmitBody:
     """Decode a body that is one transaction or `{"transactions": [...]}`.
 
     `new_ids(n)` generates n 16-byte ids for transactions without an id. Raises ProblemError for the
@@ -217,23 +219,10 @@ async def read_submission(body: bytes, new_ids: Callable[[int], list[bytes]]) ->
         plain = read_plain_singles([body], new_ids)
         if plain is not None:
             return SubmitBody(is_batch=False, transactions=plain)
-    steps = _steps(body, new_ids)
-    try:
-        while True:
-            next(steps)
-            # Yield to the event loop. A slice takes about a millisecond.
-            await asyncio.sleep(0)
-    except StopIteration as end:
-        submission: SubmitBody = end.value
-        return submission
-
-
-def _steps(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Generator[None, None, SubmitBody]:
-    """Decode a body, yielding between the slices of a batch."""
     if len(body) > MAX_BODY_BYTES:
         raise _too_large("$", f"has more than {MAX_BODY_BYTES} bytes")
     try:
-        return (yield from _read(body, new_ids))
+        return await _read(body, new_ids)
     except RecursionError as error:
         # JSON nested close to the interpreter's recursion limit can decode successfully and then
         # overflow in a later step. Either way it is far beyond the allowed depth.
@@ -244,14 +233,14 @@ def _depth_around(body: bytes) -> int:
     return _BATCH_DEPTH if _BEGINS_BATCH.match(body) else _SINGLE_DEPTH
 
 
-def _read(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Generator[None, None, SubmitBody]:
+async def _read(body: bytes, new_ids: _NewIds) -> SubmitBody:
     try:
         head = _decode_head(body)
     except DECODE_ERRORS as error:
         if len(body) > MAX_TEXT_BYTES and not _BEGINS_BATCH.match(body):
             detail = f"has {len(body)} bytes of JSON; the limit is {MAX_TEXT_BYTES} per transaction"
             raise _too_large("$", detail) from None
-        raise (yield from _explain_body(body, error)) from None
+        raise await _explain_body(body, error) from None
     if head.transactions is UNSET:
         assert isinstance(head, _Either)
         notes = _Notes([], set())
@@ -259,7 +248,7 @@ def _read(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Generator[None,
         return notes.add_to(SubmitBody(is_batch=False, transactions=[transaction]))
     if isinstance(head, _Either):
         _refuse_both(head)
-    return (yield from _read_batch(head.transactions, body, new_ids))
+    return await _read_batch(head.transactions, body, new_ids)
 
 
 def _decode_head(body: bytes) -> _Either | _RawBatch:
@@ -289,9 +278,7 @@ def _may_have_nul(text: bytes) -> bool:
     return b"\\" in text and _NUL_ESCAPE in text
 
 
-def _read_single(
-    head: _Either, body: bytes, new_ids: Callable[[int], list[bytes]], notes: _Notes
-) -> bytes:
+def _read_single(head: _Either, body: bytes, new_ids: _NewIds, notes: _Notes) -> bytes:
     for name in ("user_id", "kind", "payload"):
         if getattr(head, name) is UNSET:
             raise fault_error(ProblemKind.INVALID_CONTENT, f"$.{name}", "is missing")
@@ -307,24 +294,16 @@ def _read_single(
     return _encode(incoming, body, "$", new_ids, notes)
 
 
-def read_plain_singles(
-    bodies: Sequence[bytes], new_ids: Callable[[int], list[bytes]]
-) -> list[bytes] | None:
+def read_plain_singles(bodies: Sequence[bytes], new_ids: _NewIds) -> list[bytes] | None:
     """Decode single-transaction bodies on the fast path. Return None if any does not qualify."""
-    text = b"".join(bodies)
-    if _may_have_nul(text):
-        return None
     try:
         items = [_PLAIN_SINGLE_DECODER.decode(body) for body in bodies]
     except DECODE_ERRORS:
         return None
-    plain = _encode_plain(items, _ids_of(items), new_ids)
+    text = b"[%b]" % b",".join(bodies)
+    plain = _encode_plain(text, items, _ids_of(items), new_ids)
     # A duplicate key can only add quotes, so equal totals prove that no body has a duplicate.
-    if plain is None or plain.quotes != count_quotes(text):
-        return None
-    if may_change(text) and have_floats(plain.transactions):
-        return plain.transactions if all(map(are_exact, bodies)) else None
-    return plain.transactions
+    return None if plain is None or plain.quotes != count_quotes(text) else plain.transactions
 
 
 def _refuse_both(head: _Either) -> None:
@@ -335,16 +314,14 @@ def _refuse_both(head: _Either) -> None:
             raise fault_error(ProblemKind.INVALID_CONTENT, f"$.{name}", detail)
 
 
-def _read_batch(
-    texts: list[msgspec.Raw], body: bytes, new_ids: Callable[[int], list[bytes]]
-) -> Generator[None, None, SubmitBody]:
+async def _read_batch(texts: list[msgspec.Raw], body: bytes, new_ids: _NewIds) -> SubmitBody:
     check_batch(len(texts))
     quotes = count_quotes(b'"transactions"')
     transactions: list[bytes] = []
     notes = _Notes([], set())
     for first, part in _slices(texts, len(body)):
         if first:
-            yield
+            await asyncio.sleep(0)  # A slice takes about a millisecond.
         plain = _read_plain(part, new_ids, notes)
         if plain is not None:
             transactions += plain.transactions
@@ -369,13 +346,9 @@ def check_ordered_batch(field: str, count: int, size_bytes: int) -> None:
         raise _too_large(f"$.{field}", error.detail) from None
 
 
-def _read_plain(
-    texts: list[msgspec.Raw], new_ids: Callable[[int], list[bytes]], notes: _Notes
-) -> _PlainSlice | None:
+def _read_plain(texts: list[msgspec.Raw], new_ids: _NewIds, notes: _Notes) -> _PlainSlice | None:
     """Decode a slice on the fast path. Return None if any transaction does not qualify."""
     text = b"[" + b",".join(texts) + b"]"
-    if _may_have_nul(text):
-        return None
     try:
         items = _PLAIN_DECODER.decode(text)
     except DECODE_ERRORS:
@@ -386,12 +359,9 @@ def _read_plain(
         if not new.key or new.id:  # `_id_from_key` checks these cases
             return None
         ids[position] = id_of_reference(new.user_id, new.key)
-    plain = _encode_plain(items, ids, new_ids)
-    if plain is None:
-        return None
-    if may_change(text) and have_floats(plain.transactions) and not are_exact(text):
-        return None
-    notes.keyed_ids.update(ids[position] for position, _ in keyed)
+    plain = _encode_plain(text, items, ids, new_ids)
+    if plain is not None:
+        notes.keyed_ids.update(ids[position] for position, _ in keyed)
     return plain
 
 
@@ -401,10 +371,10 @@ def _ids_of(items: Sequence[_Plain]) -> list[bytes]:
 
 
 def _encode_plain(
-    items: Sequence[_Plain], ids: list[bytes], new_ids: Callable[[int], list[bytes]]
+    text: bytes, items: Sequence[_Plain], ids: list[bytes], new_ids: _NewIds
 ) -> _PlainSlice | None:
-    """Encode transactions on the fast path. Return None if any needs full validation."""
-    if not RESERVED_KINDS.isdisjoint([new.kind for new in items]):
+    """Encode the items of the JSON array `text`. Return None if any needs full validation."""
+    if _may_have_nul(text) or not RESERVED_KINDS.isdisjoint([new.kind for new in items]):
         return None
     if not are_valid_names([new.user_id for new in items]):
         return None
@@ -419,6 +389,8 @@ def _encode_plain(
         ]
     )
     if transactions is None:
+        return None
+    if may_change(text) and have_floats(transactions) and not are_exact(text):
         return None
     return _PlainSlice(transactions, count_quotes(_ENCODER.encode(items)))
 
@@ -461,13 +433,7 @@ def _decode_slice(first: int, texts: Sequence[msgspec.Raw]) -> list[_Incoming]:
         raise AssertionError("a slice failed to decode, but each of its items decoded") from error
 
 
-def _encode(
-    incoming: _Incoming,
-    text: bytes,
-    path: str,
-    new_ids: Callable[[int], list[bytes]],
-    notes: _Notes,
-) -> bytes:
+def _encode(incoming: _Incoming, text: bytes, path: str, new_ids: _NewIds, notes: _Notes) -> bytes:
     """Validate a transaction and return its canonical bytes. `text` is its JSON."""
     if is_reserved(incoming.user_id, incoming.kind):
         detail = f"{incoming.kind} is reserved for the cluster's own transactions"
@@ -583,7 +549,7 @@ def _too_large(path: str, detail: str) -> ProblemError:
     return fault_error(ProblemKind.TOO_LARGE, path, detail)
 
 
-def _explain_body(body: bytes, error: Exception) -> Generator[None, None, ProblemError]:
+async def _explain_body(body: bytes, error: Exception) -> ProblemError:
     """Build the error for a body that failed to decode. In a batch, find the invalid item."""
     problem = explain(body, error, "$", _depth_around(body), _Either)
     begin = _BEGINS_LIST.match(body)
@@ -604,7 +570,7 @@ def _explain_body(body: bytes, error: Exception) -> Generator[None, None, Proble
             return problem  # The error is after the list of transactions.
         position, number = after.end(), number + 1
         if number % _SLICE_TRANSACTIONS == 0:
-            yield
+            await asyncio.sleep(0)
     part = text[start : start + MAX_TEXT_BYTES].encode("utf-8", "surrogateescape")
     return explain(part, error, f"$.transactions[{number}]", _SINGLE_DEPTH, _Incoming)
 
