@@ -61,6 +61,92 @@ defmodule BitNexusLedger.ScriptedTest do
     end
   end
 
+  test "Retry-After has seconds, or a date that is relative to the sender's clock" do
+    noon = "Tue, 05 Jan 2027 12:00:00 GMT"
+
+    for {text, expected} <- [
+          {"3", 3},
+          {"Tue, 05 Jan 2027 12:01:04 GMT", 64},
+          {"Tue, 05 Jan 2027 11:59:59 GMT", -1},
+          {"Tue, 32 Jan 2027 12:00:00 GMT", nil},
+          {"-5", nil},
+          {"1x", nil}
+        ] do
+      response = %BitNexusLedger.Response{headers: %{"retry-after" => text, "date" => noon}}
+      assert {text, BitNexusLedger.Response.retry_after_s(response)} == {text, expected}
+    end
+  end
+
+  test "a Retry-After beyond the deadline excludes all nodes after a 429, and else its node" do
+    body = ~s({"type": "urn:bitnexus:problem:unavailable", "detail": "", "retry_after_s": 99})
+    date = "retry-after: Fri, 01 Jan 2100 00:00:00 GMT\r\n"
+
+    for {refusal, expected} <- [
+          {problem(429, "queue-full", "retry-after: 99\r\n"), :error},
+          {problem(429, "queue-full", date), :error},
+          {problem(503, "unavailable", "retry-after: 99\r\n"), :ok},
+          {problem(503, "unavailable", date), :ok},
+          {response(503, body), :ok}
+        ] do
+      urls = [
+        serve([refusal, problem(403, "forbidden")]),
+        serve([problem(503, "unavailable"), response(201, @receipt)])
+      ]
+
+      options = [urls: urls, attempt_timeout_ms: 30_000]
+      {tag, result} = BitNexusLedger.record_transaction(@record, options)
+      assert {refusal, tag} == {refusal, expected}
+      assert tag == :ok or result.type == :unavailable
+    end
+  end
+
+  test "a call waits for a Retry-After that fits" do
+    url = serve([problem(503, "unavailable", "retry-after: 1\r\n"), response(201, @receipt)])
+    began = System.monotonic_time(:millisecond)
+    assert {:ok, _} = BitNexusLedger.record_transaction(@record, urls: [url])
+    assert System.monotonic_time(:millisecond) - began >= 1_000
+  end
+
+  test "BITNEXUS_INCARNATION applies unless an option overrides it or names another cluster" do
+    on_exit(fn ->
+      Enum.each(~w(BITNEXUS_CLUSTER_ID BITNEXUS_INCARNATION), &System.delete_env/1)
+    end)
+
+    for {cluster_id, options, expected} <- [
+          {"", [cluster_id: "a"], "b"},
+          {"a", [], "b"},
+          {"a", [cluster_id: "A"], "b"},
+          {"a", [incarnation: "c"], "c"},
+          {"a", [cluster_id: "d"], nil}
+        ] do
+      System.put_env(%{"BITNEXUS_CLUSTER_ID" => cluster_id, "BITNEXUS_INCARNATION" => "b"})
+      config = BitNexusLedger.Config.load!([urls: ["http://127.0.0.1:1"]] ++ options)
+      assert {options, config.incarnation} == {options, expected}
+    end
+  end
+
+  test "a declined group has the same error with the status 200 or 409" do
+    id = BitNexusLedger.Id.generate()
+    cause = %{"id" => id, "status" => "declined", "reason" => "frozen", "detail" => "frozen"}
+    problem = %{type: "urn:bitnexus:problem:declined", detail: "", id: id, results: [cause]}
+    group = [atomic: true, operations: [%{transfer: [id: id]}]]
+
+    for {status, body} <- [{200, %{results: [cause]}}, {409, problem}] do
+      url = serve([response(status, JSON.encode!(body))])
+
+      assert {:error, %{type: :declined, problem: ^cause}} =
+               BitNexusLedger.write(["operations"], group, urls: [url])
+    end
+  end
+
+  test "a group in a batch gets one generated id, and has one result for each member" do
+    batch = [operations: [%{atomic: [%{open: %{}}, %{open: %{}}]}]]
+    options = [urls: [serve([response(200, ~s({"results": [{}]})), problem(403, "forbidden")])]]
+    assert {:unknown, %{fields: sent}} = BitNexusLedger.write(["operations"], batch, options)
+    assert [%{"atomic" => [%{"open" => %{"id" => _}}, second]}] = sent["operations"]
+    assert second == %{"open" => %{}}
+  end
+
   test "a write is retried before its timeout if a reused connection closes" do
     url = serve([{:close_after_reuse, response(201, @receipt)}, response(201, @receipt)])
     options = [urls: [url], timeout_ms: 30_000, attempt_timeout_ms: 30_000]

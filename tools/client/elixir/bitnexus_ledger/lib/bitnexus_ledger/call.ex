@@ -8,7 +8,7 @@ defmodule BitNexusLedger.Call do
   # A call that had to wait in a queue is not sent in the last tenth of its time, because a write
   # would probably end as `:unknown`. A write that may already be recorded has nothing to lose.
 
-  alias BitNexusLedger.{Config, Error, HTTP, Request}
+  alias BitNexusLedger.{Config, Error, HTTP, Request, Response}
 
   defstruct [
     :request,
@@ -16,6 +16,7 @@ defmodule BitNexusLedger.Call do
     :urls,
     :started_at,
     :explanation,
+    ready_at: %{},
     failures: 0,
     timeouts: 0,
     uncertain?: false
@@ -26,7 +27,8 @@ defmodule BitNexusLedger.Call do
   # HTTP defines a request with these statuses as not processed, whichever server responds.
   @not_processed [400, 401, 405, 407, 411, 413, 414, 415, 421, 426, 431]
   @not_recorded ~w(queue-full no-space unavailable too-slow)
-  @settling_problems ~w(urn:bitnexus:problem:conflict urn:bitnexus:problem:declined)
+  @declined "urn:bitnexus:problem:declined"
+  @settling_problems ["urn:bitnexus:problem:conflict", @declined]
   @queue_timeout "the call timed out in the client's queue. " <>
                    "Start fewer calls at once, or raise max_connections or timeout_ms"
 
@@ -90,11 +92,13 @@ defmodule BitNexusLedger.Call do
       {action, effect, error} ->
         error = %{error | message: "#{url}: #{error.message}"}
         report_failure(call, url, error)
-        avoid(url, call.config.urls)
+        overload? = error.problem["status"] == 429 or match?({:ok, %{status: 429}}, response)
+        overload? || avoid(url, call.config.urls)
 
         call = %{
           call
-          | urls: remaining_urls(action, call.urls),
+          | urls: if(overload?, do: call.urls, else: remaining_urls(action, call.urls)),
+            ready_at: delay(call, overload?, retry_after_ms(response, error)),
             failures: call.failures + 1,
             timeouts: call.timeouts + if(now() >= slow_from, do: 1, else: 0),
             explanation: if(explains_outage?(error), do: error, else: call.explanation),
@@ -102,7 +106,7 @@ defmodule BitNexusLedger.Call do
               call.uncertain? or (effect == :maybe_recorded and call.request.body != nil)
         }
 
-        retry(call, delay_ms(call, response), error)
+        retry(call, error)
     end
   end
 
@@ -111,10 +115,14 @@ defmodule BitNexusLedger.Call do
   defp remaining_urls(:skip, [_url | others]), do: others
   defp remaining_urls(:stop, _urls), do: []
 
-  defp retry(call, delay_ms, error) do
-    if call.urls != [] and now() + delay_ms < deadline(call) do
-      Process.sleep(delay_ms)
-      attempt(call)
+  defp retry(call, error) do
+    earliest = now() + backoff_ms(call)
+    ready_at = &max(earliest, Map.get(call.ready_at, &1, earliest))
+    url = Enum.min_by(call.urls, ready_at, fn -> nil end)
+
+    if url && ready_at.(url) < deadline(call) do
+      Process.sleep(max(0, ready_at.(url) - now()))
+      attempt(%{call | urls: [url | List.delete(call.urls, url)]})
     else
       finish(call, explain(error, call.explanation))
     end
@@ -148,6 +156,10 @@ defmodule BitNexusLedger.Call do
 
   defp classify({:error, effect, reason}, _call),
     do: {:retry, effect, error(:unavailable, "request failed (#{reason})")}
+
+  # A declined group lists the results of its members.
+  defp classify({:ok, %{body: %{"type" => @declined, "results" => results} = body}}, call),
+    do: classify_items(results, call) || classify_problem("declined", 409, body)
 
   defp classify({:ok, %{body: %{"type" => "urn:bitnexus:problem:" <> type}} = response}, _call),
     do: classify_problem(type, response.status, response.body)
@@ -223,18 +235,27 @@ defmodule BitNexusLedger.Call do
     (call.config.attempt_timeout_ms * factor) |> min(deadline(call) - now()) |> max(1)
   end
 
-  # All nodes share the leader's queue, so the Retry-After of a 429 applies to the next node too.
-  defp delay_ms(call, {:ok, %{status: 429, headers: %{"retry-after" => text}}}) do
-    case Integer.parse(text) do
-      {seconds, ""} when seconds > 0 -> seconds * 1_000 + :rand.uniform(100)
-      _zero_or_date -> backoff_ms(call)
-    end
+  # All nodes share the leader's queue, so the delay of a 429 applies to all of them.
+  defp delay(call, true = _overload?, delay_ms) do
+    at = now() + max(delay_ms, 25) + :rand.uniform(100)
+    Map.new(call.urls, &{&1, max(at, Map.get(call.ready_at, &1, at))})
   end
 
-  defp delay_ms(call, _response), do: backoff_ms(call)
+  # Nodes request one second with every 503, which must not end a call that is in its last second.
+  defp delay(%{urls: [url | _]} = call, false = _overload?, delay_ms) do
+    waived? = delay_ms <= 1_000 and now() + delay_ms >= deadline(call)
+    if waived?, do: call.ready_at, else: Map.put(call.ready_at, url, now() + delay_ms)
+  end
 
-  defp backoff_ms(call) when call.failures < length(call.config.urls), do: 0
-  defp backoff_ms(call), do: :rand.uniform(min(25 * call.failures, 1_000))
+  defp retry_after_ms({:ok, response}, error) do
+    seconds = Response.retry_after_s(response) || error.problem["retry_after_s"]
+    if is_integer(seconds), do: seconds * 1_000, else: 0
+  end
+
+  defp retry_after_ms(_no_response, _error), do: 0
+
+  defp backoff_ms(call) when call.failures <= length(call.config.urls), do: 0
+  defp backoff_ms(call), do: :rand.uniform(min(25 * (call.failures - 1), 1_000))
 
   defp now, do: System.monotonic_time(:millisecond)
 end

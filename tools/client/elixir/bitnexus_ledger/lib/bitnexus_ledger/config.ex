@@ -27,7 +27,7 @@ defmodule BitNexusLedger.Config do
           into: %{},
           do: {name, if(is_missing(value), do: nil, else: value)}
 
-    config = Map.put(config, :cluster_id, config[:cluster_id] || pinned_cluster_id())
+    config = with_pins(config)
 
     for {name, value} <- Map.merge(Map.from_struct(%__MODULE__{}), config) do
       {valid?, rule} = check(name, value)
@@ -48,8 +48,17 @@ defmodule BitNexusLedger.Config do
     end
   end
 
-  defp pinned_cluster_id do
-    pinned = "BITNEXUS_CLUSTER_ID" |> System.get_env("") |> String.trim() |> String.downcase()
+  # BITNEXUS_INCARNATION belongs to BITNEXUS_CLUSTER_ID, so it does not apply to another cluster.
+  defp with_pins(config) do
+    pinned = pin("BITNEXUS_CLUSTER_ID")
+    cluster_id = config[:cluster_id] || pinned
+    same? = pinned == nil or (is_binary(cluster_id) and String.downcase(cluster_id) == pinned)
+    incarnation = config[:incarnation] || if(same?, do: pin("BITNEXUS_INCARNATION"))
+    Map.merge(config, %{cluster_id: cluster_id, incarnation: incarnation})
+  end
+
+  defp pin(variable) do
+    pinned = variable |> System.get_env("") |> String.trim() |> String.downcase()
     if pinned != "", do: pinned
   end
 

@@ -100,11 +100,13 @@ defmodule BitNexusLedger.Request do
   @doc "Returns false if a result, a decline or a conflict is not about this request."
   @spec own_response?(t(), Response.t()) :: boolean()
   def own_response?(request, %{body: %{"type" => "urn:bitnexus:problem:declined"} = problem}) do
+    declines = problem["results"] || problem["receipts"]
+
     case request do
       %{method: "GET", segments: ["receipts", id]} -> Id.same?(id, problem["id"])
       %{method: "GET"} -> false
-      # A node declines a whole list only if it lists the decline of each record.
-      _write -> own_ids?(request, if(list?(request), do: problem["receipts"], else: [problem]))
+      # A node declines a whole list only if it lists the decline of each item.
+      _write -> own_ids?(request, if(list?(request), do: declines, else: [problem]))
     end
   end
 
@@ -219,21 +221,24 @@ defmodule BitNexusLedger.Request do
   # The node derives the other ids of a group from its first id, so a second generated id would
   # make a repeated call conflict.
   defp operations(items, atomic?) do
-    members = Enum.map(list!(items), &member/1)
-    identified? = Enum.any?(members, fn {_kind, body} -> identified?(body) end)
+    members = Enum.map(list!(items), &member(&1, atomic?))
+    identified? = atomic? and Enum.any?(members, fn {_kind, body} -> identified?(body) end)
 
     for {{kind, body}, position} <- Enum.with_index(members) do
       derived? = atomic? and (identified? or position > 0)
-      %{kind => if(derived?, do: body, else: with_id(body))}
+      %{kind => if(derived? or kind == "atomic", do: body, else: with_id(body))}
     end
   end
 
-  defp member(%{} = item) when map_size(item) == 1 do
+  defp member(%{"atomic" => group} = item, false = _in_group?) when map_size(item) == 1,
+    do: {"atomic", operations(group, true)}
+
+  defp member(%{} = item, _in_group?) when map_size(item) == 1 do
     [{kind, body}] = Map.to_list(item)
-    {kind, check(body)}
+    if kind == "atomic", do: reject("a group cannot contain a group"), else: {kind, check(body)}
   end
 
-  defp member(_item),
+  defp member(_item, _in_group?),
     do: reject("each operation must have one field, such as %{transfer: fields}")
 
   defp list!(items) when is_list(items), do: items
@@ -241,7 +246,8 @@ defmodule BitNexusLedger.Request do
 
   defp ids(body, "operations") do
     for item <- Enum.concat([body["operations"] | body["groups"] || []]),
-        {_kind, member} <- item,
+        operation <- item["atomic"] || [item],
+        {_kind, member} <- operation,
         do: member["id"]
   end
 

@@ -9,6 +9,7 @@ defmodule BitNexusLedger.Response do
   @type t :: %__MODULE__{}
 
   @max_line_bytes 65_536
+  @months ~w(Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec)
 
   @spec read_head(Socket.t(), integer()) :: {:ok, t()} | Socket.failure()
   def read_head(socket, deadline), do: head(%__MODULE__{socket: socket}, :http_bin, deadline)
@@ -70,6 +71,30 @@ defmodule BitNexusLedger.Response do
   def values(response, name) do
     elements = String.split(String.downcase(response.headers[name] || "", :ascii), ",")
     elements |> Enum.map(&String.trim/1) |> Enum.reject(&(&1 == ""))
+  end
+
+  @doc "Returns the delay in a valid Retry-After header. A date is relative to the sender's clock."
+  @spec retry_after_s(t()) :: integer() | nil
+  def retry_after_s(%{headers: headers}) do
+    text = String.trim(headers["retry-after"] || "")
+
+    cond do
+      text =~ ~r/\A\d+\z/ -> String.to_integer(text)
+      date = unix_s(text) -> date - (unix_s(headers["date"] || "") || System.os_time(:second))
+      true -> nil
+    end
+  end
+
+  # The format is IMF-fixdate (RFC 9110, section 5.6.7).
+  defp unix_s(text) do
+    with [_weekday, day, month, year, time, "GMT"] <- String.split(text),
+         index when index != nil <- Enum.find_index(@months, &(&1 == month)),
+         number = String.pad_leading("#{index + 1}", 2, "0"),
+         {:ok, date, 0} <- DateTime.from_iso8601("#{year}-#{number}-#{day}T#{time}Z") do
+      DateTime.to_unix(date)
+    else
+      _invalid -> nil
+    end
   end
 
   defp head(response, type, deadline) do
