@@ -420,6 +420,19 @@ export interface NewAccount {
   metadata?: Record<string, unknown>;
 }
 
+/** Exactly one of these fields: an operation, or an atomic group. */
+export interface NewItem {
+  open?: NewAccount;
+  update?: NamedChange;
+  transfer?: NewTransfer;
+  capture?: NamedCapture;
+  void?: NamedPart;
+  increase?: NamedIncrease;
+  reverse?: NamedPart;
+  /** A group with its own outcome */
+  atomic?: NewOperation[];
+}
+
 /** Exactly one of these fields, with the body of the single request. */
 export interface NewOperation {
   open?: NewAccount;
@@ -934,6 +947,7 @@ export const RULES = {
   NamedIncrease: {"id?": "string", "valid_until?": "string", "date?": "string", "memo?": "string", "reference?": "string", "metadata?": "json", "amount?": "string", "postings?": "NewPosting[]", "hold_s?": "integer", "original": "string"},
   NamedPart: {"id?": "string", "valid_until?": "string", "date?": "string", "memo?": "string", "reference?": "string", "metadata?": "json", "amount?": "string", "postings?": "NewPosting[]", "original": "string"},
   NewAccount: {"id?": "string", "valid_until?": "string", "account": "string", "currency": "string", "floor?": "string", "ceiling?": "string", "decimals?": "integer", "keys?": "string[]", "threshold?": "integer", "metadata?": "json{}"},
+  NewItem: {"open?": "NewAccount", "update?": "NamedChange", "transfer?": "NewTransfer", "capture?": "NamedCapture", "void?": "NamedPart", "increase?": "NamedIncrease", "reverse?": "NamedPart", "atomic?": "NewOperation[]"},
   NewOperation: {"open?": "NewAccount", "update?": "NamedChange", "transfer?": "NewTransfer", "capture?": "NamedCapture", "void?": "NamedPart", "increase?": "NamedIncrease", "reverse?": "NamedPart"},
   NewPosting: {"account": "string", "amount": "string", "currency": "string"},
   NewTransfer: {"id?": "string", "valid_until?": "string", "date?": "string", "memo?": "string", "reference?": "string", "metadata?": "json", "from?": "string", "sources?": "string[]", "to?": "string", "amount?": "string", "up_to?": "string", "at_least?": "string", "currency?": "string", "postings?": "NewPosting[]", "hold_s?": "integer", "if_version?": "integer{}", "if_available?": "AvailableBounds{}"},

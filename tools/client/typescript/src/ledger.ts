@@ -17,6 +17,8 @@ export type TransferRequest = api.NewTransfer &
   (With<"postings"> | (With<"to" | "currency"> & (With<"from"> | With<"sources">) & (With<"amount"> | With<"up_to">)));
 /** One operation of a group or a batch. It has exactly one field. */
 export type Operation = Omit<api.NewOperation, "transfer"> & { transfer?: TransferRequest };
+/** An operation of a batch, or an atomic group within a batch. */
+export type BatchItem = Operation | { atomic: Operation[] };
 /** The result of one operation of a group, a batch or a dry run. */
 export type Result = Omit<api.OperationResult, "status" | "problem"> & { status: Exclude<api.OperationResult["status"], "failed"> };
 
@@ -78,10 +80,9 @@ export class Ledger {
   /** Records up to 100 operations, all or none. Throws the DeclinedError of the member that caused a decline. */
   async atomic(operations: Operation[], options: ListOptions = {}): Promise<Result[]> {
     const { dry_run = false, ...callOptions } = checked(options, "ListOptions", "options");
-    const [list, members] = checkedList(operations);
+    const list = checked(operations, "NewOperation[]", "operations");
     if (list.length === 0) return [];
-    const id = members.find((member) => member.id !== undefined)?.id ?? (members[0].id = newId());
-    const uuids = members.map((member, position) => (member.id === undefined ? memberUuid(id, position) : idToUuid(member.id)));
+    const { id, uuids } = identifyGroup(list, "operations");
     const call = this.#begin(callOptions);
     const read = (results: api.OperationResult[]) => {
       expectMatch(results.every((result) => result.status !== "failed"));
@@ -96,12 +97,13 @@ export class Ledger {
     return results;
   }
 
-  /** Decides up to 2,000 operations separately and in order. A decline is a result with the `status` "declined". */
-  async batch(operations: Operation[], options: ListOptions = {}): Promise<Result[]> {
+  /** Decides operations and atomic groups in order, and returns one result for each operation. A decline is a result with the `status` "declined". */
+  async batch(operations: BatchItem[], options: ListOptions = {}): Promise<Result[]> {
     const { dry_run = false, ...callOptions } = checked(options, "ListOptions", "options");
-    const [list, members] = checkedList(operations);
+    const list = checked(operations, "NewItem[]", "operations");
     if (list.length === 0) return [];
-    const ids = members.map((member) => (member.id ??= newId()));
+    const items = list.map((item, position) => identifyItem(item, `operations[${position}]`));
+    const ids = items.flatMap(({ id, uuids }) => uuids.map(() => id));
     const call = this.#begin(callOptions);
     const errorAt = (position: number, error: unknown) => (dry_run ? call.identify(error) : trueError(error, ids[position], call)) as Error;
     const known = new Map<number, Result | Error>();
@@ -117,7 +119,7 @@ export class Ledger {
       }
       if (failures.length > 0) throw Object.assign(failures[0], { mayBeRecorded: failures.some((one) => one.mayBeRecorded) });
     };
-    const ending = await this.#nodes.send(listRequest({ operations: list, dry_run }, ids.map(idToUuid), read), call).catch((error) => {
+    const ending = await this.#nodes.send(listRequest({ operations: list, dry_run }, items.flatMap((item) => item.uuids), read), call).catch((error) => {
       if (known.size === 0 && (dry_run || !call.mayBeRecorded)) throw error;
       return error instanceof Error ? error : new Error(String(error)); // a signal's reason can be any value
     });
@@ -356,16 +358,33 @@ function hasTransfers(page: api.TransferPage): boolean {
   return Array.isArray(page.transfers);
 }
 
-/** Returns a checked copy of a list, and the body of each of its operations. */
-function checkedList(operations: Operation[]): [Operation[], { id?: string }[]] {
-  const list = checked(operations, "NewOperation[]", "operations");
-  const invalid = list.findIndex((operation) => Object.keys(operation).length !== 1);
-  if (invalid >= 0) throw new InvalidContentError(`operations[${invalid}]`, "must have exactly one field, such as `transfer`");
-  return [list, list.flatMap((operation) => Object.values(operation))];
+/** The id with which a caller repeats an operation or a group, and the UUID of each operation. */
+type Identity = { id: string; uuids: string[] };
+
+/** Generates the id of a batch's item if it has none. */
+function identifyItem(item: BatchItem, path: string): Identity {
+  const body = bodyOf(item, path);
+  if ("atomic" in item) return identifyGroup(item.atomic, `${path}.atomic`);
+  body.id ??= newId();
+  return { id: body.id, uuids: [idToUuid(body.id)] };
+}
+
+/** Generates an id only if no member has one, because the ledger derives the other ids from the first id. */
+function identifyGroup(operations: Operation[], path: string): Identity {
+  if (operations.length === 0) throw new InvalidContentError(path, "must not be empty");
+  const members = operations.map((operation, position) => bodyOf(operation, `${path}[${position}]`));
+  const id = members.find((member) => member.id !== undefined)?.id ?? (members[0].id = newId());
+  return { id, uuids: members.map((member, position) => (member.id === undefined ? memberUuid(id, position) : idToUuid(member.id))) };
+}
+
+function bodyOf(item: BatchItem, path: string): { id?: string } {
+  const bodies = Object.values(item);
+  if (bodies.length !== 1) throw new InvalidContentError(path, "must have exactly one field, such as `transfer`");
+  return bodies[0];
 }
 
 function listRequest<T>(
-  body: { operations: Operation[]; atomic?: true; dry_run: boolean }, uuids: string[], convert: (results: api.OperationResult[]) => T,
+  body: { operations: BatchItem[]; atomic?: true; dry_run: boolean }, uuids: string[], convert: (results: api.OperationResult[]) => T,
 ): Request<T> {
   const read = ({ results, dry_run }: { results?: api.OperationResult[]; dry_run?: boolean }) => {
     expectMatch(dry_run === body.dry_run && Array.isArray(results) && results.length === uuids.length);

@@ -155,6 +155,23 @@ test("a batch has one outcome for each operation, up to the largest size", async
   });
 });
 
+test("a batch decides its groups in order, and a replay that is cut elsewhere changes nothing", async () => {
+  const [ada, shop] = await open("ordered");
+  const trade = (id: string, from: string, to: string, amount: string) => ({ atomic: [{ transfer: pay(from, "bank", "1.00") }, { transfer: { id, ...pay(from, to, amount) } }] });
+  const journal = [trade("trade-1", ada, shop, "90.00"), trade("trade-2", ada, shop, "90.00"), { transfer: { id: "tip", ...pay(ada, shop, "1.00") } }, trade("trade-3", shop, ada, "90.00")];
+  const outcomes = (results: client.Result[]) => results.map(({ status, reason }) => reason ?? status);
+  const expected = ["posted", "posted", "group_declined", "insufficient_funds", "posted", "posted", "posted"];
+  assert.deepEqual(outcomes(await ledger.batch(journal, { dry_run: true })), expected);
+  assert.deepEqual(outcomes(await ledger.batch(journal)), expected);
+  assert.deepEqual(outcomes([...(await ledger.atomic(trade("trade-1", ada, shop, "90.00").atomic)), ...(await ledger.batch(journal.slice(1)))]), expected);
+  assert.equal((await ledger.account(ada)).balance, "98.00");
+  await assert.rejects(ledger.batch([trade("trade-1", ada, shop, "5.00"), journal[2]]), (error: client.BatchError) => {
+    assert.deepEqual(error.outcomes.map((outcome) => (outcome instanceof Error ? outcome.name : outcome.status)), ["ConflictError", "ConflictError", "posted"]);
+    return true;
+  });
+  assert.equal((await ledger.batch(Array(1000).fill({ atomic: [{ transfer: pay("bank", ada, "0.01") }, { transfer: pay(ada, shop, "0.01") }] }))).length, 2000);
+});
+
 test("hundreds of concurrent calls can share one client and one signal", async (t) => {
   const [ada, shop] = await open("many");
   const warn = t.mock.method(process, "emitWarning");

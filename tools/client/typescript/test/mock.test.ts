@@ -74,6 +74,11 @@ test("an invalid argument names its field, and nothing is sent", async (t) => {
     ["open.floor", () => ledger.openAccount({ account: "ada", currency: "EUR", floor: null as never })],
     ["operations[1].capture.amount", () => ledger.atomic([{ transfer: ORDER }, { capture: { original: "a", amount: undefined } }])],
     ["operations[0]", () => ledger.batch([{ transfer: ORDER, void: { original: "a" } }])],
+    ["operations[0]", () => ledger.batch([{ transfer: ORDER, atomic: [{ transfer: PAYMENT }] }])],
+    ["operations[0].atomic", () => ledger.batch([{ atomic: [] }])],
+    ["operations[0].atomic[1]", () => ledger.batch([{ atomic: [{ transfer: ORDER }, {}] }])],
+    ["operations[0].atomic[0].atomic", () => ledger.batch([{ atomic: [{ atomic: [] } as never] }])],
+    ["operations[0].atomic", () => ledger.atomic([{ atomic: [{ transfer: ORDER }] } as never])],
     ["options.dry_run", () => ledger.transfer(ORDER, { dry_run: true } as never)],
     ["options.dry_run", () => ledger.atomic([{ transfer: ORDER }], { dry_run: undefined })],
     ...WRONG_TIMEOUTS.map((timeout_ms): [string, () => Promise<unknown>] => ["options.timeout_ms", () => ledger.transfer(ORDER, { timeout_ms })]),
@@ -251,6 +256,22 @@ test("a rejection in a batch is not final while the batch is sent again", async 
     assert.deepEqual(outcomes, ["posted", "UnknownOutcomeError", "UnknownOutcomeError"]);
     return true;
   });
+});
+
+test("a declined group has the same error with the status 200 or 409", async (t) => {
+  const results = [result("a", { status: "declined", reason: "group_declined" }), result("b", { status: "declined", reason: "frozen" })];
+  const group = ["a", "b"].map((id) => ({ transfer: { ...PAYMENT, id } }));
+  for (const step of [json(200, { dry_run: false, results }), problem(409, "declined", { id: results[1].id, results })]) {
+    await assert.rejects(ledgerOf([await node(t, step)]).atomic(group), { name: "DeclinedError", reason: "frozen", position: 1 });
+  }
+});
+
+test("a batch with a group is sent again unchanged, and each unknown member has the group's id", async (t) => {
+  const server = await node(t, lost, problem(403, "forbidden"));
+  const error = await ledgerOf([server]).batch([{ atomic: [{ transfer: PAYMENT }, { transfer: PAYMENT }] }, { transfer: ORDER }]).catch((error) => error);
+  assert.equal(server.requests[1].body, server.requests[0].body);
+  const { id } = JSON.parse(server.requests[0].body).operations[0].atomic[0].transfer;
+  assert.deepEqual(error.outcomes.map((outcome: client.UnknownOutcomeError) => outcome.id), [id, id, ORDER.id]);
 });
 
 test("advice that names an address leads to no request there", async (t) => {
