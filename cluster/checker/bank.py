@@ -60,11 +60,13 @@ class Replay:
         self._invariants = Invariants(self._check)
         self._verdicts: dict[Id, str] = {}
         self._order: dict[Id, int] = {}
+        self._contents: dict[Id, bytes] = {}
         self._versions: dict[str, list[tuple[int, Balance]]] = {}
         """The model's versions of each account, with the indexes of their blocks."""
 
     def add_record(self, record_id: Id, user: str) -> None:
         """Replay a plain record without a condition."""
+        self._order.setdefault(record_id, len(self._order))
         self.bank.apply([Request(id=record_id, action="record", subject=user)])
 
     def add_decisions(
@@ -114,11 +116,21 @@ class Replay:
                 is_later = self._order.get(write.follows, len(self._order)) < self._order[write.id]
                 detail = f"{name} overtook {shown(write.follows)}, which precedes it in its batch"
                 self._check(BankRule.BATCH, detail, is_later, write)
+            if write.earlier and self._contents.get(write.id) == write.content:
+                self._check_earlier_items(write)
         sights = [each for each in operations if isinstance(each, CommitObservation)]
         committed = known_indexes(writes, (), (), sights)
         for read in sights:
             if isinstance(read, BalanceRead):
                 self._check_read(read, committed.before(read.invoke_us))
+
+    def _check_earlier_items(self, write: Write) -> None:
+        """Check that each earlier item was recorded, or had lost an id, before this write."""
+        place = self._order[write.id]
+        for ids in write.earlier:
+            is_settled = any(self._order.get(member, place) < place for member in ids)
+            detail = f"{shown(write.id)} overtook the item of {shown(ids[0])} in its batch"
+            self._check(BankRule.BATCH, detail, is_settled, write)
 
     def _check_read(self, read: BalanceRead, known_index: int) -> None:
         versions = self._versions.get(read.account, [])
@@ -148,6 +160,7 @@ class Replay:
         self._check(BankRule.OUTCOME, f"{where} is decided again", request.id not in self._order)
         self._verdicts.setdefault(request.id, verdict)
         self._order.setdefault(request.id, len(self._order))
+        self._contents.setdefault(request.id, decision.content)
         message = _SIGNED_TAG + self._cluster_id + sha256(decision.content).digest()
         for key, signature in decision.signatures:
             detail = f"{where} has an invalid signature of key {key.hex()}"

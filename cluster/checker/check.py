@@ -91,6 +91,8 @@ class Write(Operation, kw_only=True, gc=False):
     """The reported verdict of an account operation. A decline is acknowledged too."""
     follows: Id | None = None
     """The id of the previous transaction in an ordered batch."""
+    earlier: tuple[tuple[Id, ...], ...] = ()
+    """In a batch with groups, the ids of each earlier item. Other writes can use these ids too."""
 
 
 class Row(msgspec.Struct, frozen=True, gc=False):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from bitnexus.cluster.chaos.clients.payment_teller import PaymentTeller
+from bitnexus.cluster.chaos.clients.payment_teller import PaymentTeller, linked
 from bitnexus.cluster.chaos.clients.teller import CUSTOMERS, postings_between
 from bitnexus.consensus.accounts.amounts import UNITS_LIMIT, canonical_amount, format_units
 
@@ -31,6 +31,10 @@ DATE_TRIES: Final = (1, 1, 8)
 """The choices for how often a request may draw a booking date."""
 EMPHASIS: Final = (1, 1, 1, 8)
 """The choices for the factor by which a seed prefers one kind of request."""
+MAX_JOURNAL_ITEMS: Final = 7
+REPEATED_ITEMS: Final = 0.1
+CONTESTED_ITEMS: Final = 0.2
+"""The shares of a journal's items that repeat the previous group, or reuse an earlier id."""
 
 
 class VariedTeller(PaymentTeller):
@@ -55,6 +59,22 @@ class VariedTeller(PaymentTeller):
         """Return one request, with the same chance for each kind of state that it can change."""
         draws = self._plain_payment, self._part, self._control, self._period, self._record
         return self.signed(self._random.choice(draws)())
+
+    def draw_journal(self) -> list[list[BankRequest]]:
+        """Return the items of a batch with groups. An item may repeat or contest an earlier one."""
+        random, items = self._random, [self._group()]
+        for _ in range(random.randint(2, MAX_JOURNAL_ITEMS)):
+            draw = random.random()
+            if draw < REPEATED_ITEMS and items[-1][0].linked:
+                items.append(items[-1])
+            elif draw < REPEATED_ITEMS + CONTESTED_ITEMS:
+                items.append(linked([*self._plain_payment(), self._contested(items)]))
+            else:
+                items.append(self._group() if random.randrange(3) else self._single()[:1])
+        return items
+
+    def _contested(self, items: list[list[BankRequest]]) -> BankRequest:
+        return self._random.choice(self._random.choice(items))._replace(linked=None)
 
     def _draw(self) -> list[BankRequest]:
         is_ready = self.has_payment_rules and set(CUSTOMERS) <= self.accounts.keys()

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.groups import group_size, slot_of
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
+from bitnexus.consensus.block import transaction_ids
 from bitnexus.consensus.messages import ForwardRefusal
 from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.member.deduplication import Deduplicator
@@ -126,6 +127,8 @@ class Intake(Route):
         transactions = self._pending.unsettled_part(batch)
         authors = dict.fromkeys(transactions, batch.author) if batch.author else {}
         self._pending.note_queued(*transactions)
+        if self._awaits_guarded(batch.transactions):
+            return True
         return not self._admit(transactions, authors, _Unit.BATCH)
 
     def take_forward(
@@ -140,6 +143,8 @@ class Intake(Route):
             return None  # the follower resends the transactions to the next leader
         if not has_valid_authors(forward):
             self._dropped["forwarded transaction is invalid"] += len(forward.transactions)
+            return None
+        if forward.is_ordered and self._awaits_guarded(forward.transactions):
             return None
         new = self.dedup.without_duplicates(forward.transactions, self._dropped)
         if len(new) < len(forward.transactions):
@@ -162,6 +167,14 @@ class Intake(Route):
     def _has_successor(self) -> bool:
         is_transferring = self._leadership.transfer is not None
         return is_transferring or self._raft.successor_for_full_disk is not None
+
+    def _awaits_guarded(self, batch: Sequence[bytes]) -> bool:
+        """Return True if a batch must wait for its resend, because a queued id may be omitted.
+
+        The rest of the batch would otherwise overtake its own item with that id (`lock_guard`).
+        """
+        guarded = self.mempool.guarded
+        return bool(guarded) and not guarded.isdisjoint(transaction_ids(batch))
 
     def _admit(
         self, transactions: dict[bytes, bytes], authors: Mapping[bytes, str], unit: _Unit

@@ -176,7 +176,7 @@ class Submissions:
                 and submission.is_open(slot)
                 and None in places[group.start : group.stop]
             ):
-                self.pending.refuse_group(submission, slot)
+                submission.refuse_group(slot)
         new_slots = [slot for slot, place in enumerate(places) if place is None]
         is_fitting_batch = submission.is_ordered and self._may_hold_batch(submission, new_slots)
         accepted: list[bytes] = []

@@ -190,7 +190,14 @@ def _reused_ids():
     return [
         *lists,
         listed("transfer", [TAKEN[0] | {"id": "c:pending"}, *versions]),
-        listed("atomic", [[{"transfer": version | {"id": "c:race"}}] for version in versions]),
+        listed(
+            "atomic",
+            [
+                [{"transfer": version | {"id": name}} for name in ("c:a", "c:b")]
+                for version in versions[: most // 2]
+            ],
+        ),
+        listed("atomic", [[{"transfer": SMALL | {"id": f"c:g{n}"}}] for n in range(most)]),
         listed("transfer", [SMALL | {"id": one["id"]} for one in TAKEN], atomic=True),
         listed("transfer", TAKEN * 4),
         listed("capture", [RETRIED] * 50),

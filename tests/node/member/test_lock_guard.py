@@ -1,6 +1,7 @@
 """A guarded request never lifts the period lock or moves it back, whatever it races with."""
 
 from random import Random
+from uuid import uuid4
 
 import pytest
 
@@ -45,6 +46,22 @@ def test_the_second_of_two_closers_in_one_block_stops_waiting(bank, at):
     assert [("closer", 20)] == locks(bank)
     assert [RefusalReason.UNKNOWN] == [outcome.reason for outcome in outcomes]
     assert set() == bank.leader._intake.mempool.guarded
+
+
+@pytest.mark.parametrize("at", range(3))
+def test_a_batch_does_not_overtake_its_item_whose_id_an_omitted_lock_has(bank, at):
+    switch(bank)
+    contested = uuid4()
+    funding = link([pay("bank", "ada", "5", operation_id=contested), pay("bank", "ada", "5")])
+    bank.leader.is_sealing_paused = True
+    send(bank.leader, CLOSER, lock(20), is_ordered=True)
+    send(bank.leader, CLOSER, lock(10, operation_id=contested), is_ordered=True)
+    bank.settle()
+    outcomes, _ = send(bank.running[at], "ada", *funding, pay("ada", "shop", "10"))
+    bank.settle()
+    bank.leader.is_sealing_paused = False
+    bank.run_for(2_000_000)
+    assert ["ok"] * 3 == verdicts(outcomes)
 
 
 def test_two_closers_in_ascending_order_both_succeed(bank):
