@@ -13,6 +13,11 @@ from tests.programs import require_program
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(1_200)]
 
 MODEL = Path(__file__).with_name("raft.pml")
+BOUNDS = {
+    "FIGURE_8": {"MEMBERS": 3, "TERMS": 4, "BLOCKS": 2},
+    "BUG_2015": {"MEMBERS": 4, "TERMS": 3, "BLOCKS": 3},
+}
+"""The bounds at which each control finds its bug. Other bounds prove nothing about its rule."""
 
 
 def search(directory, **settings):
@@ -25,17 +30,14 @@ def search(directory, **settings):
     return subprocess.check_output(["./pan", "-w26"], cwd=directory, text=True)
 
 
-def test_model_is_safe(tmp_path):
-    report = search(tmp_path, MEMBERS=4, TERMS=3, BLOCKS=3)
+@pytest.mark.parametrize("control", BOUNDS)
+def test_model_is_safe_at_the_bounds_of_each_control(tmp_path, control):
+    report = search(tmp_path, **BOUNDS[control])
     assert "errors: 0" in report
     assert "Search not completed" not in report
     assert "max search depth too small" not in report
 
 
-def test_model_is_unsafe_if_replicas_of_older_blocks_are_counted(tmp_path):
-    """This is figure 8 of the paper."""
-    assert "pan:1: assertion violated" in search(tmp_path, MEMBERS=3, TERMS=4, BLOCKS=2, FIGURE_8=1)
-
-
-def test_model_is_unsafe_if_a_leader_changes_the_voters_before_its_first_commit(tmp_path):
-    assert "pan:1: assertion violated" in search(tmp_path, MEMBERS=4, TERMS=3, BLOCKS=3, BUG_2015=1)
+@pytest.mark.parametrize("control", BOUNDS)
+def test_model_is_unsafe_without_a_rule(tmp_path, control):
+    assert "pan:1: assertion violated" in search(tmp_path, **BOUNDS[control], **{control: 1})
