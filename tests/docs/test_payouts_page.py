@@ -11,6 +11,7 @@ import tenacity
 from celery import Celery
 from psycopg import AsyncConnection
 from sqlalchemy import create_engine, text
+from sqlalchemy.exc import OperationalError
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import await_only
@@ -20,7 +21,7 @@ from tests.support.manual import examples
 from tests.support.subprocesses import run_pytest, run_python
 
 PAGE = "examples/payouts.md"
-SERVICE, POINTS, TEST, OVERLAP, DJANGO_POINTS, NO_SLEEP = examples(PAGE, "python")
+SERVICE, POINTS, DEADLOCKS, TEST, OVERLAP, DJANGO_POINTS, NO_SLEEP = examples(PAGE, "python")
 (DIFF,) = examples(PAGE, "diff")
 WRONG_LINE, FIXED_LINE = (line[1:] for line in DIFF.splitlines())
 DJANGO_TEST = """
@@ -81,8 +82,10 @@ def test_the_wrong_service_gets_the_shown_report(tmp_path):
         assert " ".join(line.split()) in " ".join(shown.split()), shown
 
 
-def test_the_fixed_service_passes(tmp_path):
-    code, output = run_example(tmp_path, SERVICE.replace(WRONG_LINE, FIXED_LINE))
+def test_the_fixed_service_passes_even_with_deadlocks(tmp_path):
+    points = "points_around_commits(run, payouts.Session),"
+    test = DEADLOCKS + TEST.replace(points, f"{points} deadlocks(run, engine),")
+    code, output = run_example(tmp_path, SERVICE.replace(WRONG_LINE, FIXED_LINE), test)
     assert 0 == code, output
 
 
@@ -157,6 +160,32 @@ def test_a_crash_at_a_point_leaves_a_scoped_session_usable():
     assert 3 == explore(test, faults=1)
     job()
     engine.dispose()
+
+
+def test_a_deadlock_repeats_an_effect_within_a_transaction():
+    engine = create_engine("sqlite://")
+    sessions = sessionmaker(engine)
+    outcomes = set()
+
+    def test(_, run):
+        emails, errors = [], []
+
+        def job():
+            try:
+                with sessions.begin() as session:
+                    emails.append("sent")
+                    session.execute(text("SELECT 1"))
+            except OperationalError as error:
+                errors.append(error.orig.sqlstate)
+                job()
+
+        with defined(DEADLOCKS, "deadlocks")(run, engine):
+            run.job(job)
+        outcomes.add((len(emails), *errors))
+
+    explore(test, faults=1)
+    engine.dispose()
+    assert {(1,), (2,), (2, "40P01")} == outcomes
 
 
 @pytest.mark.postgres
