@@ -85,10 +85,11 @@ async def same_height(context: FaultContext, *, timeout_s: float) -> None:
         context.journal.breach(f"the nodes did not reach the same height: {heights}")
 
 
-async def follow_streams(context: FaultContext, *, timeout_s: float) -> None:
+async def follow_streams(context: FaultContext, *, timeout_s: float, may_refuse: bool) -> None:
     """Read the last blocks from each node's event stream.
 
     This detects a stalled stream, which under load is indistinguishable from an idle one.
+    `may_refuse` is True if nodes may require tokens, or other clients may hold all their streams.
     """
     caller = Caller(FIRST_LISTENER, context.site, context.journal)
     try:
@@ -97,22 +98,28 @@ async def follow_streams(context: FaultContext, *, timeout_s: float) -> None:
                 if context.journal.breaches and context.observer.latest.get(name) is None:
                     continue  # the run has failed, and this node would only time out again
                 listener = caller.session(FIRST_LISTENER + place)
-                group.create_task(_follow(context, listener, name, timeout_s))
+                group.create_task(
+                    _follow(context, listener, name, timeout_s, may_refuse=may_refuse)
+                )
     finally:
         await caller.close()
 
 
-async def _follow(context: FaultContext, caller: Caller, node: str, timeout_s: float) -> None:
-    """Record the blocks that a node streams. A node that rejects the request is not checked."""
+async def _follow(
+    context: FaultContext, caller: Caller, node: str, timeout_s: float, *, may_refuse: bool
+) -> None:
+    """Record the blocks that a node streams, and the block that the stream had to reach."""
     observer, journal = context.observer, context.journal
     through = observer.highest_commit
     first = max(0, through - _LAST_BLOCKS + 1)
     start_us, until_s = journal.now_us, observer.effective_s + timeout_s
     received, piece = StreamSegment(), StreamSegment()
-    while received.last < through and not piece.is_refused and observer.effective_s <= until_s:
+    is_excused = False
+    while received.last < through and not is_excused and observer.effective_s <= until_s:
         following = max(first, received.last + 1)
         piece = await caller.events(node, following, for_s=_PIECE_S, through=through)
         received.blocks += piece.blocks
+        is_excused = may_refuse and piece.is_refused
         if piece.is_broken:
             await asyncio.sleep(_PAUSE_S)
     journal.add(
@@ -124,7 +131,7 @@ async def _follow(context: FaultContext, caller: Caller, node: str, timeout_s: f
             outcome=Outcome.REFUSED if piece.is_refused else Outcome.OK,
             after=first - 1 if first else None,
             blocks=tuple(received.blocks),
-            through=None if piece.is_refused else through,
+            through=None if is_excused else through,
         )
     )
 

@@ -71,6 +71,12 @@ class SimulatedChain(MemoryChain):
     def __init__(self, genesis: Block) -> None:
         super().__init__(genesis)
         self.damaged: set[int] = set()
+        self._was_damaged = False
+
+    def check_cause(self, error: object) -> None:
+        """Check that a fault has damaged this chain, because a node has reported `error`."""
+        self._was_damaged |= bool(self.damaged)
+        assert self._was_damaged, f"a node reports damage that no fault has caused: {error}"
 
     def stored_block(self, index: int) -> Block:
         """Read a block. Raise BlockNotFoundError or DamagedBlockError, as the real store does."""
@@ -90,6 +96,7 @@ class SimulatedChain(MemoryChain):
     def _as_read(self, block: Block) -> Block:
         if block.index not in self.damaged:
             return block
+        self._was_damaged = True
         body = block.body[:-1] + bytes([block.body[-1] ^ _FLIPPED_BIT])
         return StoredParts(block.index, header_record(block), body).verified()
 

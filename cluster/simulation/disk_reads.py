@@ -119,6 +119,7 @@ class DiskReads:
     def damaged(self, error: DamagedBlockError) -> None:
         """Report a damaged block to the driver, which quarantines and repairs it."""
         machine = self._machine
+        machine.chain.check_cause(error)
         machine.call(lambda _: machine.driver.quarantine(machine.chain, error))
 
     def _start(self, work: Callable[[], None]) -> None:

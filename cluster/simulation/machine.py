@@ -258,6 +258,8 @@ class Machine:
 
     def _fail_boot(self, why: str) -> bool:
         """Record a failed boot, and notify the supervisor so that it restarts the machine."""
+        if why == DamagedBlockError.__name__:
+            self.chain.check_cause(f"{self.name} fails to boot")
         self._note(b"boot", f"fails to boot: {why}")
         self._world.trace.coverage[f"boots failed: {why}"] += 1
         self.crash_at = None
@@ -266,6 +268,7 @@ class Machine:
 
     def _stop(self, error: StorageError) -> None:
         """Stop the process after a storage error. Only the save in progress completes."""
+        self.chain.check_cause(error)
         self._world.trace.coverage[f"nodes stopped: {type(error).__name__}"] += 1
         self.crash_at = None
         self.disk.finish()

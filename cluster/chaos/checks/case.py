@@ -36,6 +36,7 @@ from bitnexus.cluster.chaos.history import (
 )
 from bitnexus.cluster.checker import bank
 from bitnexus.cluster.checker import check as checker
+from bitnexus.node.protocol.problem_kinds import ProblemKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -85,6 +86,8 @@ class Case:
     timed: int = 0
     late: list[Numbered[Operation]] = field(default_factory=list)
     """Operations that got a response after their deadline, or no response."""
+    failed: list[Numbered[Operation]] = field(default_factory=list)
+    """Operations whose response was an internal error."""
     claims: list[ReceiptHash] = field(default_factory=list)
     transfers: list[Numbered[Write]] = field(default_factory=list)
     balances: list[Numbered[Read]] = field(default_factory=list)
@@ -167,6 +170,8 @@ class _Sorter:
         case = self.case
         case.outcomes[str(type(line).__struct_config__.tag), line.outcome.value] += 1
         end_us = line.end_us
+        if line.problem.startswith(f"{ProblemKind.INTERNAL}:"):
+            case.failed.append(Numbered(number, line))
         if line.timeout_us is not None:
             case.timed += 1
             allowed_us = line.timeout_us + case.header.limits.answer_slack_us

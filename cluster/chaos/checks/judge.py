@@ -138,7 +138,7 @@ def _judge(lines: Iterable[AnyLine]) -> Verdict:
 
 
 def _check_seen(tally: checker.Tally, case: Case) -> None:
-    """Add the errors that the harness detected as violations.
+    """Add the errors that the harness detected, and unexplained internal errors, as violations.
 
     Reports show only one violation per rule, so each violation lists all the errors.
     """
@@ -146,6 +146,13 @@ def _check_seen(tally: checker.Tally, case: Case) -> None:
     tally.looked[RunRule.SEEN] = len(seen)
     for _ in seen:
         tally.breach(RunRule.SEEN, "; ".join(seen))
+    faults = [fault for _, fault in case.every(FaultRecord)]
+    for number, line in case.failed:
+        # Damage outlasts its fault, so any earlier fault of the node counts.
+        end_us = line.end_us or case.end_us
+        if not any(line.node in fault.down and fault.start_us < end_us for fault in faults):
+            detail = f"{line.node} reported an internal error that no fault has caused"
+            tally.breach(RunRule.SEEN, detail, lines=(number,))
 
 
 def _notes(case: Case, tally: checker.Tally, *, has_chain: bool, is_torn: bool) -> tuple[str, ...]:

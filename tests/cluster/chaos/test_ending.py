@@ -8,6 +8,7 @@ import sys
 from contextlib import closing
 from itertools import count
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -146,11 +147,17 @@ class TickingObserver:
 
 
 @pytest.mark.parametrize(
-    ("head", "outcome", "through"),
-    [(b"200 OK", Outcome.OK, 3), (b"503 Service Unavailable", Outcome.REFUSED, None)],
+    ("head", "is_shared", "outcome", "through"),
+    [
+        (b"200 OK", True, Outcome.OK, 3),
+        (b"503 Service Unavailable", True, Outcome.REFUSED, None),
+        (b"503 Service Unavailable", False, Outcome.REFUSED, 3),
+    ],
 )
 @pytest.mark.asyncio
-async def test_silent_event_stream_is_recorded(tmp_path, monkeypatch, head, outcome, through):
+async def test_silent_event_stream_is_recorded(
+    tmp_path, monkeypatch, head, is_shared, outcome, through
+):
     """Otherwise a stream that sends no events would leave no trace in the history."""
 
     async def serve(reader, writer):
@@ -161,7 +168,9 @@ async def test_silent_event_stream_is_recorded(tmp_path, monkeypatch, head, outc
 
     monkeypatch.setattr(ending, "_PIECE_S", 0.1)
     run = Run(RunOptions(scenario=Scenario(name="x", story="x", postgres=False), out=tmp_path))
-    run.site.is_shared = True  # do not wait for equal heights
+    run.site.is_shared = is_shared
+    for skipped in ("same_height", "read_views"):
+        monkeypatch.setattr(f"{Run.__module__}.{skipped}", AsyncMock())
     path = tmp_path / "history.jsonl"
     async with stream_server(serve) as server:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"

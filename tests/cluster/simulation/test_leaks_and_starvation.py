@@ -16,6 +16,8 @@ from bitnexus.node.member.mempool import Mempool
 from bitnexus.node.member.pending_submissions import PendingSubmissions
 from bitnexus.node.member.reads import ReadBarriers
 from bitnexus.node.member.submissions import Submissions
+from bitnexus.storage.chain.memory import MemoryChain
+from bitnexus.storage.errors import DamagedBlockError
 from tests.cluster.simulation.defects import Defect, replaced
 
 
@@ -59,7 +61,15 @@ def remembers_confirmations(right):
     return confirm
 
 
+def imagines_damage(_right):
+    def blocks_for_members(_chain, first, **_limits):
+        raise DamagedBlockError(first, "imagined")
+
+    return blocks_for_members
+
+
 PLANTS = {
+    "damage that no fault has caused": (MemoryChain, "blocks_for_members", imagines_damage),
     r"a request starves \(the write": (Submissions, "settle_block", counts_any_block_as_progress),
     r"a request starves \(the read": (ReadBarriers, "confirm", confirms_only_the_last_token),
     r"Log._recent_bytes of node\d is \d+, but": (Log, "truncate_from", keeps("_recent_bytes")),

@@ -486,6 +486,13 @@ def test_unreachable_node_need_not_report_its_chain():
     assert () == judge(list(lines.values())).broken
 
 
+@pytest.mark.parametrize(("down", "breaches"), [("a", 0), ("b", 1)])
+def test_only_a_fault_of_its_node_excuses_an_internal_error(down, breaches):
+    failed = Read(**asked(4, 5, outcome=Outcome.REFUSED), problem="internal: x", user="u", limit=1)
+    fault = FaultRecord(kind="flip-bits", start_us=S, end_us=2 * S, down=(down,))
+    assert breaches == rule([HEADER, fault, failed], RunRule.SEEN).breaches
+
+
 def test_every_problem_the_harness_saw_is_reported():
     found = rule(changed("end", seen=("b ended", "c tells no chain")), RunRule.SEEN)
 

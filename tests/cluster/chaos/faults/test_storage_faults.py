@@ -163,7 +163,7 @@ def test_sync_fails_until_the_last_overlapping_fault_ends(disk, tmp_path):
 
 def test_failed_sync_excuses_one_exit_and_only_after_it_has_fired(disk, tmp_path):
     site = Site(SiteOptions(data_dir=tmp_path), report=print)
-    site.nodes["node1"] = SimpleNamespace(disk=disk, world=None)
+    site.nodes["node1"] = SimpleNamespace(name="node1", disk=disk, world=None)
     crashes = []
     with started(disk, CONSOLE) as process:
         fd = written(process, tmp_path / "chain/data.mdb", synced=b"old", unsynced=b"new")
