@@ -253,7 +253,7 @@ PLANTED = [
         "try: f()\nexcept Exception as e:\n    raise E from e",
         "catches Exception",
     ),
-    ("node/client/threads.py", "try: f()\nexcept Exception: pass", "catches Exception"),
+    ("node/testing/threads.py", "try: f()\nexcept Exception: pass", "catches Exception"),
     (
         "node/api/routes.py",
         "try: f()\nexcept Exception: self._outcome = error",

@@ -30,7 +30,8 @@ from bitnexus.cluster.errors import ClusterError, ExitCode
 from bitnexus.consensus.accounts.results import count_plain, decisions_in
 from bitnexus.consensus.block import RESERVED_KINDS
 from bitnexus.node.api.messages.serializers import block_detail, block_item
-from bitnexus.node.client.ledger import LedgerClient, LedgerClientError
+from bitnexus.node.client.errors import LedgerClientError
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import CHAIN_DIRECTORY
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import StorageError, StoreMissingError

@@ -17,7 +17,7 @@ from bitnexus.node.protocol.input.identifiers import id_to_uuid, warn_if_ambiguo
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
 
 if TYPE_CHECKING:
-    from bitnexus.node.client.http_calls import Consistency
+    from bitnexus.node.client.calls.arguments import Consistency
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.protocol.account_types import Transfer
     from bitnexus.node.protocol.input.identifiers import IdSource

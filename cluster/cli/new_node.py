@@ -11,7 +11,7 @@ import typer
 from bitnexus.cluster.new.node import COPIES, Introduction, NewNode, cluster_id, optional_settings
 from bitnexus.cluster.output import print_line, warn, write_json
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.client.http import hide_passwords
+from bitnexus.node.client.policy.urls import hide_passwords
 from bitnexus.node.config import NODE_FILE
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 

@@ -27,7 +27,7 @@ from bitnexus.cluster.output import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Mapping
 
-    from bitnexus.node.client.kept_head import ProvedHead
+    from bitnexus.cluster.kept_head import ProvedHead
     from bitnexus.node.proofs.decisions import ProvedBalance, ProvedDecision
     from bitnexus.node.proofs.statements import ProvedEntry, ProvedStatement
     from bitnexus.node.proofs.verify import ProvedTransaction

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Annotated, Final, NoReturn
 import msgspec
 
 from bitnexus.cluster.relay.events import RawBlock
+from bitnexus.node.client.calls.event_stream import BlockStream
 from bitnexus.node.client.errors import LedgerClientError, UnavailableError
-from bitnexus.node.client.event_stream import BlockStream
 from bitnexus.node.system.files.staged import write_atomically
 
 if TYPE_CHECKING:
@@ -120,7 +120,7 @@ class Relay:
     def _stream(self, timeout_s: float) -> BlockStream[RawBlock]:
         saved = self.position
         return BlockStream(
-            self._ledger._nodes,  # noqa: SLF001 - the client's own streams drop unknown fields
+            self._ledger._session,  # noqa: SLF001 - the client's own streams drop unknown fields
             self._from_index if saved is None else saved.index + 1,
             timeout_s,
             RawBlock,
@@ -144,7 +144,7 @@ class Relay:
 
     def _outgoing(self, webhook: Webhook) -> Webhook:
         """Hide the other balances. Add the cluster to the id, because shards can share ids."""
-        cluster_id = self._ledger._pin.cluster_id or ""  # noqa: SLF001 - the stream has pinned it
+        cluster_id = self._ledger._session.http.pin.cluster_id or ""  # noqa: SLF001 - the stream has pinned it
         webhook = webhook._replace(id=f"msg_{cluster_id[:16]}_{webhook.id}")
         return webhook.limited_to(self._prefix) if self._prefix else webhook
 

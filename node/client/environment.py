@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
+from typing import Final
 
 NODES_VARIABLE: Final = "BITNEXUS_NODES"
 TOKEN_VARIABLE: Final = "BITNEXUS_TOKEN"  # noqa: S105 - the name of a variable
@@ -28,10 +25,8 @@ def environment_urls() -> list[str]:
     return split_urls(os.environ.get(NODES_VARIABLE, ""))
 
 
-def environment_incarnation(urls: Iterable[str]) -> str | None:
-    """Return BITNEXUS_INCARNATION, unless BITNEXUS_NODES is set and lists none of `urls`."""
-    if environment_urls() and not _is_listed(urls):
-        return None
+def environment_incarnation() -> str | None:
+    """Return BITNEXUS_INCARNATION, or None if it is unset or empty."""
     return os.environ.get(INCARNATION_VARIABLE, "").strip() or None
 
 
@@ -60,6 +55,7 @@ def check_plain_http(host: str) -> None:
         )
 
 
-def _is_listed(urls: Iterable[str]) -> bool:
-    listed = {url.rstrip("/") for url in environment_urls()}
-    return not listed.isdisjoint(url.rstrip("/") for url in urls)
+def check_token(token: str, *, source: str = "token") -> None:
+    """Raise ValueError unless the token is one word of printable ASCII (RFC 6750)."""
+    if not (token.isascii() and token.isprintable() and token.split() == [token]):
+        raise ValueError(f"{source}: a token must be one word of ASCII characters")

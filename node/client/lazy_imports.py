@@ -8,7 +8,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-__all__ = ["LazyModule", "asyncio", "random", "select", "ssl", "urllib_parse"]
+__all__ = ["LazyModule", "asyncio", "ssl", "urllib_parse"]
 
 
 class LazyModule:
@@ -29,13 +29,9 @@ class LazyModule:
 
 if TYPE_CHECKING:
     import asyncio
-    import random
-    import select
     import ssl
     from urllib import parse as urllib_parse
 else:
     asyncio = LazyModule("asyncio")
-    random = LazyModule("random")
-    select = LazyModule("select")
     ssl = LazyModule("ssl")
     urllib_parse = LazyModule("urllib.parse")

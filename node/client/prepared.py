@@ -23,10 +23,10 @@ from bitnexus.consensus.accounts.signatures import (
     with_signatures,
 )
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
+from bitnexus.node.client.calls.arguments import as_uuid, validating
+from bitnexus.node.client.calls.records import record_operation, with_id
 from bitnexus.node.client.calls.write_requests import member_of, operation_of, request_of
 from bitnexus.node.client.errors import UsageError
-from bitnexus.node.client.http_calls import as_uuid
-from bitnexus.node.client.outcomes import record_operation, validating, with_id
 from bitnexus.node.protocol.input.identifiers import IdSource
 from bitnexus.node.protocol.input.operation_lists import (
     MEMBER_SHAPES,

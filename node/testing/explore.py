@@ -22,7 +22,6 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 from bitnexus.node.client.errors import UsageError
-from bitnexus.node.client.threads import ThreadCall
 from bitnexus.node.testing.choices import (
     REDELIVER,
     Choices,
@@ -38,6 +37,7 @@ from bitnexus.node.testing.ledger import AsyncMemoryLedger, MemoryLedger
 from bitnexus.node.testing.scheduler import Job, Timing
 from bitnexus.node.testing.services import Services
 from bitnexus.node.testing.story import CRASH_ADVICE, application_frames, describe_error
+from bitnexus.node.testing.threads import ThreadCall
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
@@ -164,7 +164,7 @@ class Run:
         self._coroutines: list[Coroutine[Any, Any, object]] = []
         self._is_async = isinstance(ledger, AsyncMemoryLedger)
         if isinstance(ledger, MemoryLedger):
-            thread, _ = ledger._reach()  # noqa: SLF001 - our own
+            thread = ledger._thread  # noqa: SLF001 - our own
             self._on_loop = thread.call
             self._services = Services(injector, thread.loop)
             ledger = ledger._client  # noqa: SLF001 - our own

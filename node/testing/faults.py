@@ -18,30 +18,29 @@ import sys
 import threading
 from contextvars import ContextVar
 from dataclasses import dataclass
+from math import inf
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 import msgspec
 from msgspec.structs import replace
 
 from bitnexus.node.client.errors import BatchError, UnavailableError, UnknownOutcomeError
-from bitnexus.node.client.retrying import Attempts, Failure, OutOfTimeError
+from bitnexus.node.client.policy.failover import Call, Failure
 from bitnexus.node.protocol.problem_kinds import ProblemKind, make_problem
 from bitnexus.node.testing.choices import CRASHES, ERRORS, EXECUTED, LATE, REDELIVER, Fault
 from bitnexus.node.testing.crashes import RunStopped, WorkerCrash
 from bitnexus.node.testing.ledger import calling_thread
 from bitnexus.node.testing.scheduler import Scheduler
 from bitnexus.node.testing.story import CallStep, Story, calling_line
-from bitnexus.node.testing.transport import is_write
+from bitnexus.node.testing.transport import fail_call, is_write
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.node.client.http import Response
-    from bitnexus.node.client.retrying import Request
+    from bitnexus.node.client.policy.messages import Request, Response
     from bitnexus.node.testing.choices import Choices
     from bitnexus.node.testing.scheduler import Job, Timing
     from bitnexus.node.testing.story import Step
-    from bitnexus.node.testing.transport import MemoryNodes
+    from bitnexus.node.testing.transport import MemoryTransport
 
 MAX_STEPS: Final = 1_000
 """The limit on the steps and the restarts of all jobs of a run."""
@@ -122,7 +121,7 @@ class Worker:
 
 @dataclass(eq=False)
 class _InFlight:
-    nodes: MemoryNodes
+    transport: MemoryTransport
     step: CallStep
     received_before: int
     """The value of `Injector._received` when the request was sent."""
@@ -208,46 +207,41 @@ class Injector:
         if can_wait and step.fault not in ERRORS:
             await self.scheduler.step(worker.job, f"after {step.place}")
 
-    async def exchange(
-        self,
-        nodes: MemoryNodes,
-        request: Request,
-        attempts: Attempts,
-        is_final: Callable[[Response], bool],
-    ) -> Response:
+    async def exchange(self, transport: MemoryTransport, request: Request, call: Call) -> Response:
         """Send a request, under faults if it belongs to a job."""
+        if call.pause_s(monotonic()) == inf:
+            raise call.error()
         self.story.requests.append(request)
         if (worker := self.current_worker()) is None:
-            return await nodes.send(request, attempts, is_final)
+            return await transport.send(request, call)
         line = worker.calling_line(calling_thread.get())
-        name = attempts.calls[0].name.removesuffix("_page") if attempts.calls else "read"
+        name = call.traces[0].name.removesuffix("_page") if call.traces else "read"
         step = CallStep(worker.job.number, line, name, request=request)
         async with worker.job.calls:
             await self.begin(worker, step)
-            await self._perform(nodes, step, attempts)
+            await self._perform(transport, step, call)
             await self.end(worker, step)
         assert step.response is not None
-        if is_final(step.response):
-            return step.response
-        return await nodes.send(request, attempts, is_final)
+        return step.response
 
-    async def _perform(self, nodes: MemoryNodes, step: CallStep, attempts: Attempts) -> None:
+    async def _perform(self, transport: MemoryTransport, step: CallStep, call: Call) -> None:
         fault, request = step.fault, step.request
         if fault is Fault.PARTIAL_BATCH:
-            step.response = await _record_first_half(nodes, request)
-            attempts._deadline = attempts.now()  # noqa: SLF001 - the client must not retry the rest
+            step.response = await _record_first_half(transport, request)
+            call.deadline = now = monotonic()  # the client must not retry the rest
+            call.finish(call.start(now), now, states_outcome=True)
         elif fault in EXECUTED:
             self._note_received(request)
             # The time for which the job was suspended does not count against the call's timeout.
-            renewed = Attempts(nodes, nodes.attempt_timeout_s)
-            step.response = await nodes.send(request, renewed, lambda _: True)
+            call.deadline = monotonic() + call.timeout_s
+            step.response = await transport.send(request, call)
         if fault in {Fault.LOST_REQUEST, Fault.CRASH_BEFORE, Fault.PARTIAL_BATCH}:
-            self._in_flight.append(_InFlight(nodes, step, self._received))
+            self._in_flight.append(_InFlight(transport, step, self._received))
         if fault is Fault.PARTIAL_BATCH:
             self._received += 1
         if fault in ERRORS:
             detail = f"`explore` injected the fault {fault}"
-            raise OutOfTimeError(Failure(detail, may_be_recorded=fault is not Fault.UNAVAILABLE))
+            fail_call(call, Failure(detail, may_be_recorded=fault is not Fault.UNAVAILABLE))
 
     async def _deliver_late(self, *, before: Request | None) -> None:
         for late in list(self._in_flight):
@@ -257,7 +251,7 @@ class Injector:
                 continue
             if self.choices.choose("a request in flight", [LATE]):
                 self._note_received(request)
-                self.story.add_arrival(late.step, await late.nodes.send_detached(request))
+                self.story.add_arrival(late.step, await late.transport.send_detached(request))
 
     def _note_received(self, request: Request) -> None:
         self._received += 1
@@ -295,13 +289,13 @@ def _batch_field(body: dict[str, Any]) -> str | None:
     return None if body.get("atomic") else next(fields, None)
 
 
-async def _record_first_half(nodes: MemoryNodes, request: Request) -> Response:
+async def _record_first_half(transport: MemoryTransport, request: Request) -> Response:
     """Respond as a node does if a batch spans two blocks and only the first block commits."""
     body = msgspec.json.decode(request.body or b"{}")
     field = _batch_field(body)
     count = len(body[field]) // 2
     first_half = msgspec.json.encode(body | {field: body[field][:count]})
-    response = await nodes.send_detached(replace(request, body=first_half))
+    response = await transport.send_detached(replace(request, body=first_half))
     content = msgspec.json.decode(response.content)
     problem = make_problem(ProblemKind.UNKNOWN, "`explore` injected the fault partial-batch")
     if "receipts" in content:

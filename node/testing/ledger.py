@@ -2,38 +2,44 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 import threading
+import weakref
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
 
 from bitnexus.node.client.blocking import Ledger
+from bitnexus.node.client.calls.session import Session
 from bitnexus.node.client.errors import UsageError
-from bitnexus.node.client.ledger import DEFAULT_ATTEMPT_TIMEOUT_S, LedgerClient
+from bitnexus.node.client.ledger import DEFAULT_ATTEMPT_TIMEOUT_S, DEFAULT_TIMEOUT_S, LedgerClient
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys.access import unsaved_client
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.token_types import BookingDays, booking_limit
 from bitnexus.node.runtime.loop import MICROS_PER_SECOND
-from bitnexus.node.testing.transport import MemoryCluster, MemoryNodes, Token
+from bitnexus.node.testing.threads import loop_thread
+from bitnexus.node.testing.transport import (
+    MemoryCluster,
+    MemoryTransport,
+    NotInMemoryError,
+    Token,
+    refuse_administration,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Coroutine, Iterable
 
-    from bitnexus.node.client.blocking import _LoopThread
-    from bitnexus.node.client.retrying import Attempts
     from bitnexus.node.protocol.input.signing import SignerLike
+
+Value = TypeVar("Value")
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MAX_AHEAD_S: Final = 1_000 * 365 * 86_400
 """The limit on all advances together. It keeps block times and deadlines before the year 9999."""
 calling_thread: Final[ContextVar[int | None]] = ContextVar("bitnexus_thread", default=None)
 """The thread of a blocking call. `explore` reads the call's line from that thread's stack."""
-
-
-class NotInMemoryError(UsageError):
-    """The call needs a real cluster, as a change of the members does."""
 
 
 class AsyncMemoryLedger(LedgerClient):
@@ -62,7 +68,7 @@ class AsyncMemoryLedger(LedgerClient):
 
     async def advance(self, *, seconds: float) -> datetime:
         """Move the ledger's clock forward, expire the holds that are due, and return the time."""
-        self._nodes.check_use()
+        self._session.call()  # checks that the client is usable
         loop = self._cluster.node.loop
         most_s = _MAX_AHEAD_S - loop.clock.ahead_us // MICROS_PER_SECOND
         given: object = seconds  # a caller without type checks may pass anything
@@ -82,34 +88,18 @@ class AsyncMemoryLedger(LedgerClient):
 
     async def upgrade_chain(self, *, to: int | None = None, timeout_s: float | None = None) -> int:
         """Return the chain's format, which is already the newest format and cannot change."""
-        self._nodes.check_use()
+        self._session.call()  # checks that the client is usable
         if to not in {None, self._cluster.node.chain_format}:
             return await super().upgrade_chain(to=to, timeout_s=timeout_s)
         return self._cluster.node.chain_format
 
     async def _change(self, method: str, path: str, *_: Any, **__: Any) -> NoReturn:  # noqa: ANN401 - unused
-        raise NotInMemoryError(
-            f"an in-memory ledger cannot be administered ({method} {path}). "
-            "Use a real cluster, such as the pytest fixture `ledger_cluster`"
-        )
-
-    _change_token = _change
-
-    def _attempts(self, timeout_s: float | None = None) -> Attempts:
-        attempts = super()._attempts(timeout_s)
-        if self._cluster.injector is not None:
-            # `Coalescer` then sends the call alone, so it has its own fault. The deadline stays.
-            attempts.timeout_s = 0.0
-        return attempts
+        refuse_administration(method, path)
 
     def _attach(self, cluster: MemoryCluster, token: Token, signer: SignerLike) -> None:
-        # Every setting is explicit, so that the BITNEXUS_* variables have no effect.
-        own = cluster.node.cluster_id
-        unused = "http://localhost"  # accepts a token. `MemoryNodes` replaces its transport.
-        super().__init__(unused, token=token.text, cluster_id=own, incarnation=own, signer=signer)
-        self._cluster = cluster
-        self._nodes = MemoryNodes(
-            cluster, token, self._pin, attempt_timeout_s=DEFAULT_ATTEMPT_TIMEOUT_S
+        self._cluster, transport = cluster, MemoryTransport(cluster, token)
+        self._use(
+            Session(transport.http, transport, DEFAULT_TIMEOUT_S, DEFAULT_ATTEMPT_TIMEOUT_S), signer
         )
 
 
@@ -139,20 +129,25 @@ class MemoryLedger(Ledger):
 
     def advance(self, *, seconds: float) -> datetime:
         """Move the ledger's clock forward, expire the holds that are due, and return the time."""
-        thread, _ = self._reach()
-        return thread.call(self._client.advance(seconds=seconds))
+        self._reach()
+        return self._run(self._client.advance(seconds=seconds))
 
     def fail_next_write(self, *, recorded: bool) -> None:
         """Make the next write fail. See `AsyncMemoryLedger.fail_next_write`."""
         self._client.fail_next_write(recorded=recorded)
 
-    def _reach(self) -> tuple[_LoopThread, LedgerClient]:
+    def _run(self, work: Coroutine[Any, Any, Value]) -> Value:
         calling_thread.set(threading.get_ident())
-        return super()._reach()
+        return self._thread.call(work)
+
+    def _discard(self, values: object) -> None:
+        self._thread.close_soon(values)
 
     def _wrap(self, client: AsyncMemoryLedger) -> None:
         self._client, self._make = client, _refuse_fork
-        self._thread, self._is_closed = None, False
+        self._pid, self._is_closed = os.getpid(), False
+        self._thread = loop_thread(self._pid)
+        weakref.finalize(self, self._thread.close_soon, client).atexit = False
 
 
 def _token(may: str | Iterable[str] | None, users: str | Iterable[str], days: BookingDays) -> Token:

@@ -15,9 +15,8 @@ from urllib.parse import unquote
 
 import msgspec
 
+from bitnexus.node.client.calls.arguments import LEDGER_PATH
 from bitnexus.node.client.errors import LedgerClientError, UsageError
-from bitnexus.node.client.http_calls import LEDGER_PATH
-from bitnexus.node.client.retrying import OutOfTimeError
 from bitnexus.node.protocol.input.identifiers import id_to_uuid
 from bitnexus.node.protocol.problem_kinds import TYPE_PREFIX, ProblemKind
 from bitnexus.node.testing.choices import ERRORS, Fault
@@ -27,8 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from types import FrameType
 
-    from bitnexus.node.client.http import Response
-    from bitnexus.node.client.retrying import Request
+    from bitnexus.node.client.policy.messages import Request, Response
 
 _FAULT_TEXTS: Final = {
     Fault.UNAVAILABLE: "the ledger is unavailable",
@@ -111,7 +109,7 @@ class Story:
         if error is None:
             ending = "runs again" if must_restart else "returns"
         else:
-            name = "UnavailableError" if isinstance(error, OutOfTimeError) else type(error).__name__
+            name = type(error).__name__
             ending = f"raises {name} and runs again" if must_restart else f"raises {name}"
             if not must_restart and isinstance(error, Exception) and not isinstance(error, _BUGS):
                 self._retry_advice = (

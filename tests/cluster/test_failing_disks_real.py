@@ -13,7 +13,8 @@ from contextlib import closing
 import pytest
 
 from bitnexus.cluster.errors import ExitCode
-from bitnexus.node.client.ledger import LedgerClient, LedgerClientError
+from bitnexus.node.client.errors import LedgerClientError
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedStoreError
 from tests.node.real_nodes import cluster_folders, free_ports

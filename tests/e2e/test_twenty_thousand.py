@@ -15,7 +15,9 @@ from bitnexus.cluster.cli.audits.verify import verify_directory
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import EMBEDDED, ClusterOptions, LocalCluster
 from bitnexus.consensus.block import transaction_id
-from bitnexus.node.client.ledger import ConflictError, LedgerClient, NewTransaction
+from bitnexus.node.client.errors import ConflictError
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.shapes import NewTransaction
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
 from tools.sample import transactions as sample_transactions

@@ -7,8 +7,7 @@ from unittest import mock
 
 import pytest
 
-from bitnexus.node.client.http import Response
-from bitnexus.node.client.retrying import HttpNodes
+from bitnexus.node.client.transport.http_transport import HttpTransport
 from bitnexus.node.system.aio import child_process
 from tests.node.fork_server import forking_index_processes
 from tests.node.scripted_node import SCRIPTED_URLS
@@ -30,21 +29,16 @@ def forked_index_processes(fork_server):
 @pytest.fixture(autouse=True)
 def long_timeout(monkeypatch):
     """Prevent failover on a busy machine, because each fake node is a separate ledger."""
-    monkeypatch.setattr("bitnexus.node.client.retrying.SILENCE_S", 60.0)
+    monkeypatch.setattr("bitnexus.node.client.policy.failover.SILENCE_S", 60.0)
 
 
 @pytest.fixture(autouse=True)
 def no_cluster_check_of_scripted_nodes(monkeypatch):
     """Send no status request to a scripted node, because it would take a step of the script."""
-    check, read_status = HttpNodes._check_cluster, HttpNodes._read_status
+    check = HttpTransport._check_cluster
 
-    async def check_other_nodes(nodes, url, *timing):
-        if url not in SCRIPTED_URLS:
-            await check(nodes, url, *timing)
+    async def check_other_nodes(http, attempt):
+        if attempt.url not in SCRIPTED_URLS:
+            await check(http, attempt)
 
-    async def status_of_other_nodes(nodes, node):
-        url = nodes.urls[node]
-        return Response(url, 404, {}) if url in SCRIPTED_URLS else await read_status(nodes, node)
-
-    monkeypatch.setattr(HttpNodes, "_check_cluster", check_other_nodes)
-    monkeypatch.setattr(HttpNodes, "_read_status", status_of_other_nodes)
+    monkeypatch.setattr(HttpTransport, "_check_cluster", check_other_nodes)

@@ -9,6 +9,7 @@ import uuid
 from dataclasses import dataclass, field
 from typing import Any
 
+from bitnexus.node.client.policy.failover import Nodes
 from tests.stream_server import stream_server
 
 ID = uuid.UUID("0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162")
@@ -158,7 +159,8 @@ def of_each(*make, status):
 
 def refused(status, name):
     """Make the problem of one transaction of a batch."""
-    return lambda identifier: {**problem(status, name).body, "id": identifier}
+    pause = {"retry_after_s": 1} if status == 429 else {}
+    return lambda identifier: {**problem(status, name, **pause).body, "id": identifier}
 
 
 def record(client, **changes):
@@ -167,15 +169,32 @@ def record(client, **changes):
     )
 
 
+def start_at(client, node):
+    """Make a client forget its failures and hints, and send its next call to an address."""
+    http = getattr(client, "_client", client)._session.http
+    http.nodes = Nodes(http.urls, http.nodes.random)
+    http.nodes.current = node
+
+
 def watch_pauses(client):
     """Skip the client's pauses, and return a list that records their durations."""
-    pauses = []
+    pauses, http = [], client._session.http
+    run = http.run
 
-    async def sleep(seconds):
-        pauses.append(seconds)
-        await asyncio.sleep(0)
+    def run_without_pauses(call, *arguments, **options):
+        def pause_s(now):
+            seconds = type(call).pause_s(call, now)
+            if call._open() or not 0 < seconds < float("inf"):
+                return seconds
+            pauses.append(round(seconds + now - max(a.ended for a in call.attempts), 3))
+            for attempt in call.attempts:  # as if the pause had passed
+                attempt.retry_at -= seconds
+            return 0
 
-    client._nodes.sleep = sleep
+        call.pause_s = pause_s
+        return run(call, *arguments, **options)
+
+    http.run = run_without_pauses
     return pauses
 
 

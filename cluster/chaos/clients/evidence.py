@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.chaos.history import Head
     from bitnexus.consensus.membership.members import Genesis
-    from bitnexus.node.client.event_stream import StreamEvent
+    from bitnexus.node.client.calls.event_stream import StreamEvent
     from bitnexus.node.protocol.shapes import HistoryPage, ReceiptLookup, RecordedTransaction
 
 

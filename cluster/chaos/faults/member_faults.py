@@ -20,12 +20,8 @@ from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.local.process import ProcessState, SupervisedProcess
 from bitnexus.cluster.new.node import Introduction, NewNode, init_node, introduce
 from bitnexus.consensus.membership.members import Member, dump_genesis
-from bitnexus.node.client.ledger import (
-    LedgerClient,
-    LedgerClientError,
-    RejectedError,
-    UnavailableError,
-)
+from bitnexus.node.client.errors import LedgerClientError, RejectedError, UnavailableError
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import (
     CHAIN_DIRECTORY,
     GENESIS_FILE,

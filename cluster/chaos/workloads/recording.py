@@ -12,27 +12,26 @@ from bitnexus.cluster.chaos.history import Consistency, Outcome, Read, ReceiptRe
 from bitnexus.cluster.chaos.workloads.workloads import transfer_of
 from bitnexus.cluster.checker.bank_decoding import ACCEPTED
 from bitnexus.node.client.blocking import Ledger
-from bitnexus.node.client.http_calls import as_uuid
-from bitnexus.node.client.ledger import (
+from bitnexus.node.client.calls.arguments import as_uuid
+from bitnexus.node.client.calls.records import canonical_bytes, with_id
+from bitnexus.node.client.errors import (
     BatchError,
     ConflictError,
-    LedgerClient,
     LedgerClientError,
-    Receipt,
     RejectedError,
     UnavailableError,
 )
-from bitnexus.node.client.outcomes import canonical_bytes, with_id
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.input.operations import UNCHANGED, Unchanged
-from bitnexus.node.protocol.shapes import NewTransaction
+from bitnexus.node.protocol.shapes import NewTransaction, Receipt
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from uuid import UUID
 
     from bitnexus.cluster.chaos.history import AnyLine
-    from bitnexus.node.client.http_calls import Consistency as Wanted
-    from bitnexus.node.client.http_calls import Order
+    from bitnexus.node.client.calls.arguments import Consistency as Wanted
+    from bitnexus.node.client.calls.arguments import Order
     from bitnexus.node.protocol.input.identifiers import IdLike
     from bitnexus.node.protocol.shapes import HistoryPage, ReceiptLookup
 

@@ -20,7 +20,8 @@ from bitnexus.cluster.chaos.checks.views import cell, net_postings
 from bitnexus.cluster.chaos.clients.evidence import raw_of
 from bitnexus.cluster.chaos.history import View, digest
 from bitnexus.consensus.block import RESERVED_KINDS
-from bitnexus.node.client.ledger import LedgerClient, LedgerClientError
+from bitnexus.node.client.errors import LedgerClientError
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.shapes import BlockDetail
 
 if TYPE_CHECKING:

@@ -35,12 +35,12 @@ from bitnexus.cluster.cli.proof_report import (
 from bitnexus.cluster.cli.trust_options import TrustOptions
 from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
 from bitnexus.cluster.files import keep_file, naming, reading
+from bitnexus.cluster.kept_head import KeptHeadError, check_kept_head, latest_head
 from bitnexus.cluster.offline.export_proof import proof_path
 from bitnexus.cluster.output import counted, one_line, print_fields, print_line, warn, write_json
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.client.errors import NotFoundError
-from bitnexus.node.client.kept_head import KeptHeadError, check_kept_head, latest_head
 from bitnexus.node.proofs.anchor import is_truncated
 from bitnexus.node.proofs.decisions import OUTCOMES, ProvedDecision, verify_decision
 from bitnexus.node.proofs.errors import PaymentError, PolicyError

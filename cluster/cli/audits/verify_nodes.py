@@ -13,8 +13,8 @@ from bitnexus.cluster.cli.audits.verify_result import VerifyResult
 from bitnexus.cluster.offline.audit import AuditFailure, ChainAuditor, check_served_block
 from bitnexus.cluster.output import progress_bar
 from bitnexus.node.client.errors import AccessError, NotFoundError, RejectedError
-from bitnexus.node.client.http import hide_passwords
 from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.client.policy.urls import hide_passwords
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence

@@ -37,8 +37,7 @@ from bitnexus.node import VERSION
 from bitnexus.node.api.http.credentials import read_clients
 from bitnexus.node.api.http.listener import ListenError, listen
 from bitnexus.node.api.http.tls import tls_context
-from bitnexus.node.client.environment import TOKEN_VARIABLE, environment_token
-from bitnexus.node.client.retrying import check_token
+from bitnexus.node.client.environment import TOKEN_VARIABLE, check_token, environment_token
 from bitnexus.node.config import NODE_FILE, ConfigError, load_config, split_address
 from bitnexus.node.index.stored import open_index
 from bitnexus.node.keys.access import STRICT_IDS, format_time

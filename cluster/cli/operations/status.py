@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from http import HTTPStatus
+from time import monotonic
 from typing import TYPE_CHECKING, Annotated, Final, NoReturn
 
 import typer
@@ -27,15 +28,20 @@ from bitnexus.cluster.errors import (
 )
 from bitnexus.cluster.output import TextTable, counted, print_line, print_table, write_json
 from bitnexus.consensus.alarms import SAVED_CODES, TWO_HISTORIES_CODES, Alarm
-from bitnexus.node.client.cluster_pin import ClusterPin
 from bitnexus.node.client.errors import (
     AccessError,
     ClusterMismatchError,
     LedgerClientError,
     UnavailableError,
 )
-from bitnexus.node.client.http import RequestError, hide_passwords, origin_of
-from bitnexus.node.client.retrying import MAX_BACKOFF, HttpNodes, Request, is_from_node, problem_of
+from bitnexus.node.client.policy.cluster_pin import ClusterPin
+from bitnexus.node.client.policy.messages import Request, RequestError
+from bitnexus.node.client.policy.outcomes import kind_of, problem_of
+from bitnexus.node.client.policy.urls import hide_passwords, origin_of
+from bitnexus.node.client.transport.asyncio_driver import AsyncioDriver
+from bitnexus.node.client.transport.connector import Connector
+from bitnexus.node.client.transport.http_transport import HttpTransport
+from bitnexus.node.client.transport.trust import TrustStore
 from bitnexus.node.config import join_address, url_of
 from bitnexus.node.peers.history_probe import fetch_history
 from bitnexus.node.protocol.problem_kinds import ProblemKind
@@ -44,7 +50,7 @@ from bitnexus.node.protocol.shapes import Verdict
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
-    from bitnexus.node.client.http import Response
+    from bitnexus.node.client.policy.messages import Response
     from bitnexus.node.protocol.shapes import Checkpoint, Cluster, MemberState
 
 WATCH_S: Final = 1.0
@@ -491,7 +497,7 @@ async def _probe_failure(url: str, *, timeout_s: float) -> UnavailableError | No
             return UnavailableError(f"connection refused at {hide_passwords(url)}")
         return None
     problem = problem_of(response)
-    is_unready = problem.status == HTTPStatus.SERVICE_UNAVAILABLE and is_from_node(problem)
+    is_unready = problem.status == HTTPStatus.SERVICE_UNAVAILABLE and kind_of(problem)
     return NotReadyError(problem.detail) if is_unready else None
 
 
@@ -521,14 +527,17 @@ def _silence(voter: MemberState, views: Iterable[Cluster]) -> str | None:
 
 async def _probe(url: str, path: str, *, timeout_s: float) -> Response:
     """Send one health check without a token. Raises RequestError."""
-    pin = ClusterPin()
-    node = HttpNodes([url], attempt_timeout_s=timeout_s, pin=pin)
-    pin.checked.update(node.urls)  # the check would lack the token, and be logged as a denial
-    request = Request("GET", path, backoff=MAX_BACKOFF)  # no retry follows a slow name lookup
+    driver, tls = AsyncioDriver(), TrustStore() if url.startswith("https:") else None
+    http = HttpTransport([url], driver, Connector(driver, tls).connect, ClusterPin())
+    http.pin.checked.update(http.urls)  # the check would lack the token, and be logged as a denial
+    attempt = http.call(timeout_s, timeout_s).start(monotonic())
     try:
-        return await node.attempt(node.urls[0], request, timeout_s)
+        async with asyncio.timeout(timeout_s):
+            return await http.send(Request("GET", path), attempt, None)
+    except TimeoutError:
+        raise RequestError(f"timed out waiting for {attempt.awaited}") from None
     finally:
-        await node.close()
+        await http.close()
 
 
 async def _watch(nodes: ClientOptions) -> NoReturn:

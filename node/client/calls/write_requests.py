@@ -11,8 +11,8 @@ from msgspec import UNSET
 from bitnexus.consensus.accounts import operations as terms
 from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.transaction import decode_transaction
-from bitnexus.node.client.http_calls import LEDGER_PATH, path_segment
-from bitnexus.node.client.retrying import Request
+from bitnexus.node.client.calls.arguments import LEDGER_PATH, path_segment
+from bitnexus.node.client.policy.messages import Request
 from bitnexus.node.protocol.input.operation_lists import items_of
 from bitnexus.node.protocol.input.signing import listed_signatures
 from bitnexus.node.protocol.input.times import time_text

@@ -23,8 +23,10 @@ from bitnexus.cluster.chaos.workloads.recording import RecordingClient
 from bitnexus.cluster.checker.bank_invariants import BankRule
 from bitnexus.cluster.checker.check import Rule
 from bitnexus.consensus.block import InvalidTransactionError
-from bitnexus.node.client.ledger import BatchError, ConflictError, LedgerClient, NewTransaction
+from bitnexus.node.client.errors import BatchError, ConflictError
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.input.uuid7 import uuid7
+from bitnexus.node.protocol.shapes import NewTransaction
 from tests.house_rules import ROOT
 from tests.support.manual import examples_in, text_of
 from tests.support.subprocesses import PLUGIN, run_pytest

@@ -7,7 +7,7 @@ import pytest
 
 from bitnexus import DeclinedError, NotFoundError
 from bitnexus.cluster.errors import ExitCode
-from bitnexus.node.client.retrying import HttpNodes
+from bitnexus.node.client.transport.http_transport import HttpTransport
 from tests.node.cli_stage import run
 
 
@@ -198,13 +198,13 @@ def test_repeat_after_a_partial_refund_shows_the_remainder(served, command):
 
 def test_first_write_with_a_lost_response_is_not_reported_as_earlier(served, command, monkeypatch):
     _, ada, shop = served.open()
-    exchange = HttpNodes.exchange
+    exchange = HttpTransport.exchange
 
     async def lose_first_response(*args):
         await exchange(*args)
         return await exchange(*args)
 
-    monkeypatch.setattr(HttpNodes, "exchange", lose_first_response)
+    monkeypatch.setattr(HttpTransport, "exchange", lose_first_response)
     notice = command(f"transfer {ada} {shop} 10 EUR").stdout.partition("\n")[0]
     assert notice.startswith("This request was sent more than once, and was applied once")
 

@@ -15,7 +15,8 @@ from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.new import authority
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.client.http import ConnectError, HttpClient
+from bitnexus.node.client.policy.messages import ConnectError
+from bitnexus.node.client.transport.connector import Connector
 from bitnexus.node.protocol.outcomes import (
     BackupStatus,
     HealthSummary,
@@ -27,6 +28,7 @@ from tests.house_rules import ROOT
 from tests.node.access_stage import CERTIFICATE, guarded
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
+from tests.node.virtual_loop import VirtualLoop
 from tests.support.http_servers import http_api
 
 
@@ -229,15 +231,14 @@ def test_status_without_a_leader_prefers_the_longest_chain():
     assert 99 == json.loads(result.stdout)["commit_index"]
 
 
-@pytest.mark.asyncio
-async def test_the_readiness_check_allows_for_a_slow_name_lookup(monkeypatch):
+def test_the_readiness_check_allows_for_a_slow_name_lookup(monkeypatch):
     """A dead first name server delays a lookup by 5 s."""
-    allowed_s = []
 
-    async def connect(_client, url, _origin, connect_s, _lookups):
-        allowed_s.append(connect_s)
-        raise ConnectError(url, "refused")
+    async def resolve_slowly(*_):
+        await asyncio.sleep(5)
+        raise ConnectError("the lookup has ended")
 
-    monkeypatch.setattr(HttpClient, "_connect", connect)
-    await _readiness_failure("http://node.test", timeout_s=10)
-    assert allowed_s[0] > 5
+    monkeypatch.setattr(Connector, "_resolve", resolve_slowly)
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        failure = runner.run(_readiness_failure("http://node.test", timeout_s=10))
+    assert "the lookup has ended" in failure

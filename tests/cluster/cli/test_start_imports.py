@@ -61,7 +61,7 @@ def test_a_start_imports_no_more_than_it_needs(module, later):
                     "bitnexus.consensus.block",
                     "bitnexus.node.protocol.totals",
                 ),
-                *("bitnexus.node.proofs.shapes", "bitnexus.node.client.changes"),
+                *("bitnexus.node.proofs.shapes", "bitnexus.node.client.calls.changes"),
             },
         ),
         (SUBMIT_TO_NOWHERE, {"nacl", "ctypes", "bitnexus.consensus.block", "bitnexus.storage"}),

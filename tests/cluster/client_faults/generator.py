@@ -167,7 +167,7 @@ class Run:
         for play, mode, variant in (
             (progress.hanging_node, choose(modes), "timeout"),
             *((progress.hanging_node, mode, "abort") for mode in aborting),
-            (progress.slow_follower, choose(modes), ["read", "write"][seed % 2]),
+            (progress.slow_follower, choose(modes), progress.write),
             (progress.burst, self._driver.burst_mode, 1.5),
         ):
             if play in kinds:

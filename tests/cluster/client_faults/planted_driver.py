@@ -1,9 +1,13 @@
 """The Python driver with one defect of the client planted again: `planted_driver NAME`."""
 
 import sys
+from contextlib import suppress
 from types import SimpleNamespace
 
-from bitnexus.node.client import accounts, blocking, http, leader, retrying, socket_stream, traffic
+from bitnexus import RejectedError
+from bitnexus.node.client import blocking
+from bitnexus.node.client.policy import failover, messages, outcomes
+from bitnexus.node.client.transport import asyncio_driver, blocking_driver, http11, http_transport
 from bitnexus.node.protocol.input import uuid7
 from tests.cluster.client_faults import python_driver
 
@@ -11,7 +15,7 @@ ONE_PROCESS = SimpleNamespace(getpid=lambda: 1, environ={})
 
 
 def connections_survive_a_fork():
-    blocking.os = retrying.os = ONE_PROCESS
+    blocking.os = ONE_PROCESS
 
 
 def random_ids_survive_a_fork():
@@ -25,40 +29,52 @@ def unusual_server_errors_are_rejections():
     for module in list(sys.modules.values()):
         if module.__name__.startswith("bitnexus.node.client") and hasattr(module, "RETRIED"):
             module.RETRIED = usual
-    retrying._NOT_PROCESSED |= {520, 524}
+    outcomes._NOT_PROCESSED |= {520, 524}
 
 
 def a_signal_repeats_the_send():
-    socket_stream._check_origin = lambda _: None
+    flush = blocking_driver._SocketStream._flush
+
+    def flush_or_try_again(stream):
+        with suppress(BlockingIOError):
+            flush(stream)
+
+    blocking_driver._SocketStream._flush = flush_or_try_again
 
 
 def idle_connections_outlive_a_failure():
-    close_idle = http.HttpClient._close_idle
-    http.HttpClient._close_idle = lambda pool, origin: pool._is_closed and close_idle(pool, origin)
+    close_idle = http11.Pool.close_idle
+    http11.Pool.close_idle = lambda pool, *which: pool.is_closed and close_idle(pool, *which)
 
 
 def a_rejection_in_a_batch_is_always_definite():
-    settle, fresh = accounts.BatchOutcomes.settle, SimpleNamespace(may_be_recorded=False)
-    accounts.BatchOutcomes.settle = lambda batch, response, _: settle(batch, response, fresh)
+    write_error, fresh = outcomes.write_error, SimpleNamespace(may_be_recorded=False)
+
+    def ignore_earlier_attempts(call, identifier, error):
+        return write_error(fresh if isinstance(error, RejectedError) else call, identifier, error)
+
+    outcomes.write_error = ignore_earlier_attempts
 
 
 def responses_are_not_checked():
     """Only the request id is compared, although an older node returns none."""
-    check, anonymous = retrying._check_response, SimpleNamespace(subjects=())
-    retrying._check_response = lambda url, _, *rest: check(url, anonymous, *rest)
+    anonymous = SimpleNamespace(subjects=())
+    http_transport.is_expected = lambda response, _, sent: messages.is_expected(
+        response, anonymous, sent
+    )
 
 
 def an_aborted_call_keeps_its_node():
-    retrying.SLOW_S = float("inf")
+    failover.WASTED_S = float("inf")
 
 
-def readers_never_try_the_leader():
-    leader.LeaderFinder.note_response = lambda *_: None
-    retrying.SILENCE_S = 60  # on a busy machine, a hedged request would hide the defect
+def the_preferred_node_is_ignored():
+    failover.Nodes.responded = lambda *_, **__: None
+    failover.SILENCE_S = 60  # on a busy machine, a hedged request would hide the defect
 
 
 def a_burst_is_sent_at_once():
-    traffic.MAX_IN_FLIGHT = 10**6
+    asyncio_driver.MAX_IN_FLIGHT = 10**6
 
 
 if __name__ == "__main__":

@@ -13,9 +13,8 @@ SERVED = {*RECORDED, "found", "not_found"}
 SHORT_DEADLINE_S = 0.2
 """Shorter than any delay after which a client tries a second node."""
 MAX_WASTED_CALLS = 3
-MAX_CALLS_BEFORE_TRIAL, MAX_SLOW_CALLS = 40, 300
+MAX_CALLS_BEFORE_MOVE, MAX_SLOW_CALLS = 40, 300
 STAY_CALLS, STAY_S = 12, 2.5
-"""Longer than a trial of the leader."""
 BURST_CALLS, MAX_BURST_CONNECTIONS = 450, 250
 
 
@@ -41,15 +40,14 @@ async def hanging_node(run, mode, deadline):
             raise ViolationError(f"two nodes are healthy, but the call returned {call.reply}")
 
 
-async def slow_follower(run, mode, operation):
+async def slow_follower(run, mode, draw):
     """The first URL is a follower that responds correctly, but several times slower."""
     before = await run.nodes.status()
     ports = dict(zip(run.nodes.processes, run.nodes.ports, strict=True))
     sick = run.random.choice([port for name, port in ports.items() if name != before.leader])
     await run.connect(mode, 3, first=sick, timeout_s=PATIENCE_S, attempt_timeout_s=PATIENCE_S)
     run.proxy.delays = {sick: lambda took_s: 0.08 + 2 * took_s}
-    draw = {"read": read, "write": write}[operation]
-    slow_calls, limit, stay = 0, MAX_CALLS_BEFORE_TRIAL, []
+    slow_calls, limit, stay = 0, MAX_CALLS_BEFORE_MOVE, []
     while len(stay) < STAY_CALLS or monotonic() - stay[0].began < STAY_S:
         call, used = await call_and_locate(run, draw(run))
         require_served(call)
@@ -59,7 +57,7 @@ async def slow_follower(run, mode, operation):
             limit, stay = MAX_SLOW_CALLS, [*stay, call]
         if slow_calls > limit:
             if before.term != (await run.nodes.status()).term:  # the slow node may lead now
-                return await slow_follower(run, mode, operation)
+                return await slow_follower(run, mode, draw)
             raise ViolationError(f"{slow_calls} calls stayed on the slow follower")
         await asyncio.sleep(0.05)  # the caller's think time
     return None

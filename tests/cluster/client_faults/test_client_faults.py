@@ -62,7 +62,7 @@ async def test_a_planted_defect_is_found(nodes, defect, mode, profiles, violatio
     [
         ("an_aborted_call_keeps_its_node", "signals", hanging_node, "only the hanging node"),
         thorough("an_aborted_call_keeps_its_node", "tasks", hanging_node, "only the hanging node"),
-        thorough("readers_never_try_the_leader", "signals", slow_follower, "on the slow follower"),
+        thorough("the_preferred_node_is_ignored", "signals", slow_follower, "on the slow follower"),
         thorough("a_burst_is_sent_at_once", "tasks", burst, "a burst resent"),
     ],
 )

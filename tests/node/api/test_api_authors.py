@@ -16,7 +16,7 @@ from bitnexus import AccessError, LedgerClient, NotProvedError
 from bitnexus.cluster.relay.events import RawBlock
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.books import account_views
-from bitnexus.node.client import proof_calls
+from bitnexus.node.client.calls import proofs as proof_calls
 from bitnexus.node.protocol.rights import ALL_RIGHTS, Right
 from tests.node.access_stage import bearer
 from tests.node.api.openapi_checks import check_response

@@ -9,7 +9,7 @@ import pytest_asyncio
 
 from bitnexus import AccessError, ChangeRefusedError, NotFoundError, RejectedError, UsageError
 from bitnexus.node.api.handlers import tokens as handlers
-from bitnexus.node.client.http import RequestError
+from bitnexus.node.client.policy.messages import RequestError
 from bitnexus.node.keys.access import block_tokens, remove_client
 from bitnexus.node.keys.chain_tokens import MAX_LIVE_TOKENS, Issue, TokenRecord
 from bitnexus.node.protocol.rights import Right
@@ -123,16 +123,16 @@ async def test_concurrent_repetitions_get_one_token_and_rivals_get_one_winner(cl
 
 async def test_lost_response_is_repeated(cluster, monkeypatch):
     async with cluster.client(1) as ledger:
-        attempt, lost = ledger._nodes.attempt, set()
+        attempt, lost = ledger._session.http.send, set()
 
-        async def lose_first(url, request, attempt_s):
-            response = await attempt(url, request, attempt_s)
+        async def lose_first(request, *arguments):
+            response = await attempt(request, *arguments)
             if request.method != "GET" and request.method not in lost:
                 lost.add(request.method)
-                raise RequestError(url, "the response was lost")
+                raise RequestError("the response was lost")
             return response
 
-        monkeypatch.setattr(ledger._nodes, "attempt", lose_first)
+        monkeypatch.setattr(ledger._session.http, "send", lose_first)
         cluster.secrets["lost"] = (await ledger.issue_token("lost", may="read")).secret
         assert 200 == await cluster.read(1, "lost")
         (token,) = (await ledger.revoke_token("lost")).tokens

@@ -11,7 +11,8 @@ import pytest
 import pytest_asyncio
 
 from bitnexus.node.api.routes import ROUTES
-from bitnexus.node.client.ledger import AccessError, LedgerClient
+from bitnexus.node.client.errors import AccessError
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.keys.access import access_entry
 from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import bearer, guarded

@@ -20,6 +20,10 @@ class Scenario:
         self.addresses = addresses
         self.steps, self._expectations = zip(*steps, strict=True)
 
+    def check_errors(self, results):
+        for expected, result in zip(self._expectations, results, strict=True):
+            assert expected.errors in (None, tuple(result["errors"])), result
+
     def check(self, results):
         previous = None
         for number, (expected, result) in enumerate(zip(self._expectations, results, strict=True)):

@@ -3,7 +3,8 @@
 import pytest
 
 from bitnexus import NewTransfer
-from bitnexus.node.client.http import HttpClient, ReadError
+from bitnexus.node.client.policy.messages import ReadError
+from bitnexus.node.client.transport.http_transport import HttpTransport
 
 
 @pytest.fixture
@@ -17,16 +18,16 @@ def tamper(monkeypatch):
     """Pass each write's number and response through a function. Returns the bodies sent."""
 
     def install(change):
-        bodies, send = [], HttpClient.request
+        bodies, send = [], HttpTransport.send
 
-        async def request(client, method, url, path, **options):
-            response = await send(client, method, url, path, **options)
-            if method == "GET":
+        async def tampered(http, request, *arguments, **options):
+            response = await send(http, request, *arguments, **options)
+            if request.method == "GET":
                 return response
-            bodies.append(options["body"])
+            bodies.append(request.body)
             return change(len(bodies), response)
 
-        monkeypatch.setattr(HttpClient, "request", request)
+        monkeypatch.setattr(HttpTransport, "send", tampered)
         return bodies
 
     return install
@@ -34,7 +35,7 @@ def tamper(monkeypatch):
 
 def lose_odd_responses(number, response):
     if number % 2:
-        raise ReadError(response.url, "the response was lost")
+        raise ReadError("the response was lost")
     return response
 
 

@@ -9,7 +9,9 @@ import pytest
 
 from bitnexus import Ledger, UsageError
 from bitnexus.consensus.block import InvalidTransactionError, encode_transaction
-from bitnexus.node.client.ledger import LedgerClient, NewTransaction, NotFoundError, RejectedError
+from bitnexus.node.client.errors import NotFoundError, RejectedError
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.shapes import NewTransaction
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
 from tests.node.scripted_node import record

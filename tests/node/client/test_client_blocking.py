@@ -8,6 +8,9 @@ import signal
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from decimal import Decimal
+from itertools import product
 from unittest.mock import Mock
 from uuid import UUID
 
@@ -25,9 +28,8 @@ from bitnexus import (
     UnavailableError,
     UsageError,
 )
-from bitnexus.node.client import blocking as client_blocking
-from bitnexus.node.client import threads
-from bitnexus.node.client.threads import wakeup
+from bitnexus.node.testing import threads
+from bitnexus.node.testing.threads import wakeup
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
 from tests.support.subprocesses import run_captured
@@ -205,11 +207,46 @@ def test_a_fork_and_the_end_of_a_program_that_closes_nothing(url):
 def test_an_unreferenced_ledger_is_closed(url):
     ledger = Ledger(url)
     pay(ledger)
-    client = ledger._client
+    pool = ledger._client._session.http.pool
     del ledger
-    client_blocking._this_process().thread.call(asyncio.sleep(0))
-    with pytest.raises(UsageError, match="closed"):
-        client_blocking._this_process().thread.call(client.cluster())
+    assert [[]] == list(pool._idle.values())
+
+
+def test_an_iterator_survives_the_event_loop_in_which_it_began(url):
+    async def first_of(values):
+        return next(values)
+
+    with Ledger(url) as ledger:
+        pay(ledger)
+        events = ledger.events(0)
+        assert 0 == asyncio.run(first_of(events)).index
+        assert 1 == next(events).index
+
+
+@pytest.mark.parametrize("seconds", [float("inf"), 10**400])
+def test_a_timeout_can_be_infinite(url, seconds):
+    async def pay_async():
+        async with LedgerClient([url, url], timeout_s=seconds, attempt_timeout_s=seconds) as client:
+            return await pay(client, timeout_s=seconds)
+
+    with Ledger([url, url], timeout_s=seconds, attempt_timeout_s=seconds) as ledger:
+        assert 1 == pay(ledger, timeout_s=seconds).index
+        assert 1 == next(ledger.events(1)).index
+        assert ledger.move_member("node1", http="127.0.0.1:9").members
+    assert asyncio.run(pay_async()).index > 1
+
+
+@pytest.mark.parametrize(
+    "value", ["5", Decimal(5), timedelta(seconds=5), True, [5], float("nan"), 0]
+)
+def test_an_invalid_timeout_is_a_usage_error(served, value):
+    node, url = served
+    for kind, name in product([Ledger, LedgerClient], ["timeout_s", "attempt_timeout_s"]):
+        with pytest.raises(UsageError, match=name):
+            kind(url, **{name: value})
+    with Ledger(url) as ledger, pytest.raises(UsageError, match="timeout_s"):
+        pay(ledger, timeout_s=value)
+    assert 0 == node.recorded
 
 
 def test_every_error_of_a_call_is_a_client_error_that_says_what_to_do():

@@ -10,14 +10,14 @@ from nacl.signing import SigningKey
 
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.client.event_stream import EventReader, StreamError
-from bitnexus.node.client.ledger import (
-    LedgerClient,
+from bitnexus.node.client.calls.event_stream import EventReader, StreamError
+from bitnexus.node.client.errors import (
     NotFoundError,
     ProtocolError,
     RejectedError,
     UnavailableError,
 )
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.proofs.signed_head import origin_of, parse_head
 from bitnexus.node.runtime.node import Node
 from tests.node.api_fixture import client_of, http_apis, twins

@@ -7,11 +7,9 @@ from nacl.signing import SigningKey
 
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal, Membership
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.client.changes import _location
-from bitnexus.node.client.http import Response
-from bitnexus.node.client.ledger import (
+from bitnexus.node.client.calls.changes import _location
+from bitnexus.node.client.errors import (
     ChangeRefusedError,
-    LedgerClient,
     NotFoundError,
     ProtocolError,
     RejectedError,
@@ -19,10 +17,20 @@ from bitnexus.node.client.ledger import (
     UnknownChangeFateError,
     UsageError,
 )
-from bitnexus.node.client.retrying import Request
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.client.policy import failover
+from bitnexus.node.client.policy.messages import Request, Response
 from tests.node.nowhere import NOWHERE
 from tests.node.protocol.key_files import DER, PRIVATE, RAW
-from tests.node.scripted_node import REMOVED, Answer, HangUp, ScriptedNode, Silence, problem
+from tests.node.scripted_node import (
+    REMOVED,
+    Answer,
+    HangUp,
+    ScriptedNode,
+    Silence,
+    problem,
+    watch_pauses,
+)
 
 MEMBERS = "/api/v1/cluster/members"
 KEY = bytes(SigningKey(b"4" * 32).verify_key).hex()
@@ -154,9 +162,7 @@ async def test_an_endless_redirect_loop_is_reported(monkeypatch):
     def around(_):
         return sent_to(circle.url)
 
-    monkeypatch.setattr(
-        "bitnexus.node.client.retrying._FIRST_PAUSE_S", 100.0
-    )  # longer than the call's timeout
+    monkeypatch.setattr(failover, "_LAST_START_S", 100.0)  # no retry fits into the timeout
     circle = ScriptedNode(*[around] * 4)
     async with circle, LedgerClient([circle.url], timeout_s=20) as ledger:
         with pytest.raises(
@@ -189,7 +195,7 @@ def test_a_redirect_never_downgrades_tls():
         ("http", "https", "https"),
         ("http", "http", "http"),
     ):
-        url, location = f"{asked}://a:1{request.path}", f"{told}://b:1{request.path}"
+        url, location = f"{asked}://a:1", f"{told}://b:1{request.path}"
         response = Response(url, 307, {"location": location})
         assert f"{expected}://b:1" == _location(response, request)
 
@@ -238,12 +244,7 @@ async def test_a_transient_refusal_is_retried(reason):
         ScriptedNode(refusal, refusal, REMOVED, refusal) as node,
         LedgerClient([node.url]) as ledger,
     ):
-        pauses = []
-
-        async def note(pause_s):
-            pauses.append(pause_s)
-
-        ledger._nodes.sleep = note  # type: ignore[assignment]  # time stands still here
+        pauses = watch_pauses(ledger)
         assert 3 == (await ledger.remove_member("node2")).index
         assert 2 == len(pauses)
         with pytest.raises(ChangeRefusedError) as caught:
@@ -254,7 +255,7 @@ async def test_a_transient_refusal_is_retried(reason):
 @pytest.mark.asyncio
 async def test_without_any_leader_the_call_ends_in_time(monkeypatch):
     """Nothing is changed, and the error has the reason."""
-    monkeypatch.setattr("bitnexus.node.client.retrying._FIRST_PAUSE_S", 60.0)
+    monkeypatch.setattr(failover, "_LAST_START_S", 60.0)
     async with (
         ScriptedNode(NO_LEADER) as node,
         LedgerClient([node.url], timeout_s=5) as ledger,

@@ -8,8 +8,8 @@ from contextlib import aclosing
 import pytest
 
 from bitnexus import Ledger, LedgerClient, UnavailableError
-from bitnexus.node.client import lookups, retrying
-from bitnexus.node.client.http import ConnectError, HttpClient
+from bitnexus.node.client.policy import failover
+from bitnexus.node.client.transport import connector
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
 from tests.support.waiting import until
@@ -60,14 +60,10 @@ def test_only_open_connections_work_during_an_outage(url, dns, outage):
 
 
 def test_a_call_fails_over_if_a_lookup_fails(url, dns, monkeypatch):
-    monkeypatch.setattr(retrying, "SILENCE_S", DEADLINE_S)
+    monkeypatch.setattr(failover, "SILENCE_S", DEADLINE_S)
     dns.outage = "fails"
     with Ledger([url, url.replace("localhost", "127.0.0.1")], timeout_s=DEADLINE_S) as ledger:
         assert 1 == ledger.record_transaction(**RECORD).index
-
-
-def has_answer(lookups):
-    return any(lookup.is_done() for lookup in lookups)
 
 
 async def first_event(client):
@@ -84,57 +80,44 @@ CALLS = {
 
 @pytest.mark.parametrize("kind", CALLS)
 @pytest.mark.asyncio
-async def test_a_slow_lookup_continues_across_attempts(url, dns, monkeypatch, kind):
-    """The lookup ends only after the first attempt has failed. Any further lookup would fail."""
-    prepare_retry = retrying.Attempts.prepare_retry
-
-    async def resume_and_retry(attempts, failure):
+async def test_a_slow_lookup_outlasts_the_next_attempt(url, dns, monkeypatch, kind):
+    """The lookup ends only after a second attempt has begun. Any further lookup fails."""
+    monkeypatch.setattr(connector, "SHARED_S", 0)
+    monkeypatch.setattr(failover, "SILENCE_S", 0.01)
+    dns.outage = "hangs"
+    async with LedgerClient(url, timeout_s=DEADLINE_S, attempt_timeout_s=0.1) as client:
+        call = asyncio.ensure_future(CALLS[kind](client))
+        await until(lambda: dns.lookups)
         dns.outage = "fails"
+        await until(lambda: dns.lookups > 1)
         dns.resumed.set()
-        await until(lambda: all(map(has_answer, attempts.lookups.values())))
-        monkeypatch.setattr(retrying, "_CONNECT_TIMEOUT_S", DEADLINE_S)
-        await prepare_retry(attempts, failure)
+        await call
 
-    monkeypatch.setattr(retrying, "_CONNECT_TIMEOUT_S", 0.2)
-    monkeypatch.setattr(retrying.Attempts, "prepare_retry", resume_and_retry)
+
+def test_a_timeout_names_the_hanging_lookup(dns):
     dns.outage = "hangs"
-    async with LedgerClient(url) as client:
-        await CALLS[kind](client)
-    assert 1 == dns.lookups
-
-
-@pytest.mark.asyncio
-async def test_a_timeout_names_the_hanging_lookup(dns):
-    dns.outage = "hangs"
-    async with aclosing(HttpClient(token=None, tls=None, keep_s=60)) as client:
-        with pytest.raises(ConnectError, match="no DNS answer within"):
-            await client.request("GET", "http://a.test", "/", parameters={}, connect_s=0.01)
+    ledger = Ledger("http://a.test", timeout_s=0.01)
+    with ledger, pytest.raises(UnavailableError, match="timed out waiting for a DNS answer"):
+        ledger.cluster()
 
 
 @pytest.mark.asyncio
 async def test_concurrent_connections_share_a_hanging_lookup(dns, monkeypatch):
-    monkeypatch.setattr(lookups, "SHARED_S", DEADLINE_S)
+    monkeypatch.setattr(connector, "SHARED_S", DEADLINE_S)
     dns.outage = "hangs"
-    async with aclosing(HttpClient(token=None, tls=None, keep_s=60)) as client:
-        options = {"parameters": {}, "connect_s": 0.01}
-        requests = [client.request("GET", "http://a.test", "/", **options) for _ in range(50)]
-        await asyncio.gather(*requests, return_exceptions=True)
+    async with LedgerClient("http://a.test", timeout_s=0.01) as client:
+        await asyncio.gather(*(client.cluster() for _ in range(50)), return_exceptions=True)
     await until(lambda: dns.lookups)
     assert dns.lookups == 1
 
 
 @pytest.mark.asyncio
 async def test_a_retry_does_not_wait_for_a_stuck_lookup(url, dns, monkeypatch):
-    prepare_retry = retrying.Attempts.prepare_retry
-
-    async def end_outage_and_retry(attempts, failure):
+    monkeypatch.setattr(connector, "SHARED_S", 0)
+    monkeypatch.setattr(failover, "SILENCE_S", 0.01)
+    dns.outage = "hangs"
+    async with LedgerClient(url, timeout_s=DEADLINE_S, attempt_timeout_s=0.1) as client:
+        call = asyncio.ensure_future(client.record_transaction(**RECORD))
         await until(lambda: dns.lookups)
         dns.outage = None
-        await prepare_retry(attempts, failure)
-
-    monkeypatch.setattr(lookups, "SHARED_S", 0)
-    monkeypatch.setattr(retrying, "_CONNECT_TIMEOUT_S", 0.2)
-    monkeypatch.setattr(retrying.Attempts, "prepare_retry", end_outage_and_retry)
-    dns.outage = "hangs"
-    async with LedgerClient(url) as client:
-        assert (await client.record_transaction(**RECORD)).index == 1
+        assert (await call).index == 1

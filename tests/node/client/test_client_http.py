@@ -6,9 +6,11 @@ from contextlib import asynccontextmanager, closing, suppress
 
 import pytest
 
-from bitnexus.node.client.http import ConnectError, HttpClient, ReadError, origin_of, quote
-from bitnexus.node.client.http_calls import path_segment
-from bitnexus.node.client.trust import TrustStore
+from bitnexus.node.client.calls.arguments import path_segment
+from bitnexus.node.client.policy.failover import Attempt
+from bitnexus.node.client.policy.messages import ConnectError, ReadError, Request
+from bitnexus.node.client.policy.urls import origin_of, quote
+from tests.node.client.bare_transport import send_once, transport
 from tests.node.nowhere import NOWHERE
 from tests.stream_server import stream_server
 
@@ -32,19 +34,6 @@ async def serving(*answers, is_closing=False):
         yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", heads
 
 
-@asynccontextmanager
-async def http(token=None):
-    client = HttpClient(token=token, tls=None, keep_s=60)
-    try:
-        yield client
-    finally:
-        await client.aclose()
-
-
-async def get(client, url, path="/x", **parameters):
-    return await client.request("GET", url, path, parameters=parameters, connect_s=5)
-
-
 @pytest.mark.parametrize(
     ("answer", "content"),
     [
@@ -62,25 +51,24 @@ async def get(client, url, path="/x", **parameters):
     ],
 )
 async def test_a_whole_answer_leaves_the_connection_for_the_next(answer, content):
-    async with serving(answer, answer) as (url, heads), http() as client:
+    async with serving(answer, answer) as (url, heads), transport(url) as client:
         for _ in range(2):
-            assert content == (await get(client, url)).content
+            assert content == (await send_once(client)).content
         assert 2 == len(heads)
 
 
 async def test_a_url_with_the_wrong_scheme_is_reported():
     async with (
         serving(b"\x15\x03\x01\x00\x02\x02\x46", is_closing=True) as (url, _),
-        http() as client,
+        transport(url) as client,
     ):
         with pytest.raises(ReadError, match="uses TLS: use an https:// URL"):
-            await get(client, url)
-    client = HttpClient(token=None, tls=TrustStore(), keep_s=60)
+            await send_once(client)
     async with stream_server(say_no) as server:
-        port = server.sockets[0].getsockname()[1]
-        with pytest.raises(ConnectError, match="may not use TLS: try an http:// URL"):
-            await get(client, f"https://127.0.0.1:{port}")
-    await client.aclose()
+        url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with transport(url) as client:
+            with pytest.raises(ConnectError, match="may not use TLS: try an http:// URL"):
+                await send_once(client)
 
 
 async def say_no(reader, writer):
@@ -92,26 +80,26 @@ async def say_no(reader, writer):
 
 async def test_an_answer_may_end_with_its_connection():
     answer = b"HTTP/1.0 200 OK\r\n\r\nwhole"
-    async with serving(answer, is_closing=True) as (url, heads), http() as client:
+    async with serving(answer, is_closing=True) as (url, heads), transport(url) as client:
         for _ in range(2):
-            assert b"whole" == (await get(client, url)).content
+            assert b"whole" == (await send_once(client)).content
         assert 2 == len(heads)
 
 
 async def test_surplus_bytes_after_a_response_are_not_the_next_response():
     response = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n"
     with_surplus = response + b"first" + response + b"stale"
-    async with serving(with_surplus, with_surplus) as (url, heads), http() as client:
+    async with serving(with_surplus, with_surplus) as (url, heads), transport(url) as client:
         for _ in range(2):
-            assert b"first" == (await get(client, url)).content
+            assert b"first" == (await send_once(client)).content
         assert 2 == len(heads)
 
 
 async def test_a_connection_that_the_server_has_closed_meanwhile_is_not_used():
     answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"
-    async with serving(answer, is_closing=True) as (url, heads), http() as client:
+    async with serving(answer, is_closing=True) as (url, heads), transport(url) as client:
         for _ in range(20):
-            await get(client, url)
+            await send_once(client)
         assert 20 == len(heads)
 
 
@@ -131,9 +119,9 @@ async def test_a_call_that_is_cancelled_leaves_no_connection_open(turns):
 
     async with stream_server(serve) as server:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        async with http() as client:
-            await get(client, url)
-            call = asyncio.create_task(get(client, url))
+        async with transport(url) as client:
+            await send_once(client)
+            call = asyncio.create_task(send_once(client))
             for _ in range(turns):
                 await asyncio.sleep(0)
             call.cancel()
@@ -156,18 +144,13 @@ async def test_a_connection_that_outlives_its_client_is_closed():
         writer.close()
 
     async with stream_server(serve) as server:
-        client = HttpClient(token=None, tls=None, keep_s=60)
-        connect = client._connect
-
-        async def connect_late(*arguments):
-            connection = await connect(*arguments)
-            await client.aclose()
-            return connection
-
-        client._connect = connect_late
-        await get(client, f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
-        async with asyncio.timeout(5):
-            await told.wait()
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with transport(url) as client:
+            client.pool.close()
+            attempt = Attempt(0, client.urls[0], 0, 0, 5)
+            await client.send(Request("GET", "/x"), attempt, None)
+            async with asyncio.timeout(5):
+                await told.wait()
 
 
 @pytest.mark.parametrize(
@@ -182,35 +165,40 @@ async def test_a_connection_that_outlives_its_client_is_closed():
     ],
 )
 async def test_incomplete_response_is_an_error(answer):
-    async with serving(answer, is_closing=True) as (url, _), http() as client:
-        with pytest.raises(ReadError) as caught:
-            await get(client, url)
-        assert url == caught.value.url
+    async with serving(answer, is_closing=True) as (url, _), transport(url) as client:
+        with pytest.raises(ReadError):
+            await send_once(client)
 
 
 async def test_failed_connect_means_the_request_was_not_sent():
-    async with http() as client:
+    async with transport(f"http://{NOWHERE}") as client:
         with pytest.raises(ConnectError, match=r"refused|Connect call failed"):
-            await get(client, f"http://{NOWHERE}")
+            await send_once(client)
 
 
 async def test_an_early_refusal_of_a_large_body_is_received():
     refusal = b"HTTP/1.1 413 Too Large\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}"
-    async with serving(refusal, is_closing=True) as (url, _), http() as client:
+    async with serving(refusal, is_closing=True) as (url, _), transport(url) as client:
         body = bytes(4 << 20)
-        answer = await client.request("POST", url, "/x", parameters={}, body=body, connect_s=5)
+        answer = await send_once(client, "POST", body)
         assert 413 == answer.status_code
 
 
 async def test_request_has_its_path_query_host_and_authorization():
     answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"
-    async with serving(answer) as (url, heads), http("secret") as client:
-        await get(client, f"{url}/below/", after="a b&c\r\n")
+    async with (
+        serving(answer) as (url, heads),
+        transport(f"{url}/below/", token="secret") as client,
+    ):
+        await send_once(client, after="a b&c\r\n")
         lines = heads[0].split("\r\n")
         assert "GET /below/x?after=a%20b%26c%0D%0A HTTP/1.1" == lines[0]
         assert {f"host: {url.removeprefix('http://')}", "authorization: Bearer secret"} < {*lines}
-    async with serving(answer) as (url, heads), http("secret") as client:
-        await get(client, url.replace("//", "//ada:p%40ss@"))
+    async with (
+        serving(answer) as (url, heads),
+        transport(url.replace("//", "//ada:p%40ss@"), token="secret") as client,
+    ):
+        await send_once(client)
         assert "authorization: Basic YWRhOnBAc3M=" in heads[0]
 
 

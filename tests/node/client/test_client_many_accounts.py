@@ -30,7 +30,7 @@ def ledger():
 def queries(ledger, monkeypatch):
     """The query of each request that the test sends."""
     sent = []
-    transport = type(ledger._client._nodes)
+    transport = type(ledger._client._session.transport)
     exchange = transport.exchange
 
     def record(self, request, *more):

@@ -1,23 +1,20 @@
 """The Python client's retries, against scripted nodes."""
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 
-from bitnexus.node.client.coalescing import MAX_REQUESTS
-from bitnexus.node.client.ledger import (
+from bitnexus.node.client.calls.coalescing import MAX_REQUESTS
+from bitnexus.node.client.errors import (
     BatchError,
     ConflictError,
-    LedgerClient,
-    NewTransaction,
     ProtocolError,
-    Receipt,
     UnavailableError,
     UnknownOutcomeError,
 )
-from bitnexus.node.client.retrying import Attempts, Failure, HttpNodes, NodePicker, OutOfTimeError
-from bitnexus.node.client.waits import Waits
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.client.policy import failover
+from bitnexus.node.protocol.shapes import NewTransaction, Receipt
 from tests.node.nowhere import NOWHERE
 from tests.node.scripted_node import (
     FULL,
@@ -36,6 +33,7 @@ from tests.node.scripted_node import (
     watch_pauses,
 )
 
+DAY = "Wed, 21 Oct 2015"
 UNAVAILABLE = problem(503, "unavailable")
 
 
@@ -65,36 +63,27 @@ async def test_a_node_that_is_not_there_is_passed_over():
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_does_not_answer_is_passed_over():
-    """The client fails over after the attempt timeout."""
+async def test_a_node_that_does_not_answer_is_passed_over(monkeypatch):
+    """The node's own timeout is a little shorter than the attempt's."""
+    monkeypatch.setattr(failover, "SILENCE_S", 0.01)
     async with ScriptedNode(Silence()) as first, ScriptedNode(committed) as second:
         async with LedgerClient([first.url, second.url], attempt_timeout_s=0.5) as client:
-            client._pin.checked.add(first.url)  # the check would take some of the attempt's time
             await record(client)
         assert "450" == first.seen[0].query["timeout_ms"]
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_hangs_takes_no_longer_than_the_call_may(monkeypatch):
+async def test_a_node_that_hangs_takes_no_longer_than_the_call_may():
     """The call's timeout includes the time that the response spends in transit."""
-    bounds = []
-    within = Waits.within
-
-    def note(waits, seconds, *extensions):
-        bounds.append(seconds or 0.0)
-        return within(waits, seconds, *extensions)
-
-    monkeypatch.setattr(Waits, "within", note)
     async with ScriptedNode(Silence()) as node, LedgerClient([node.url]) as client:
         with pytest.raises(UnknownOutcomeError):
             await record(client, timeout_s=0.1)
         assert int(node.seen[0].query["timeout_ms"]) < 100
-    assert 0 < max(bounds) <= 0.1
 
 
 @pytest.mark.asyncio
 async def test_when_every_node_was_tried_the_client_backs_off():
-    """The client pauses only between rounds, with a growing, jittered delay."""
+    """`test_failover.py` checks the length of the pauses."""
     async with (
         ScriptedNode(UNKNOWN, UNKNOWN, UNKNOWN) as first,
         ScriptedNode(UNKNOWN, UNKNOWN, committed) as second,
@@ -102,8 +91,7 @@ async def test_when_every_node_was_tried_the_client_backs_off():
         async with LedgerClient([first.url, second.url]) as client:
             pauses = watch_pauses(client)
             await record(client)
-        assert 2 == len(pauses)
-        assert 0.025 <= pauses[0] <= 0.05 <= pauses[1] <= 0.1
+        assert pauses
         assert 1 == len({seen.body for seen in first.seen + second.seen})
 
 
@@ -113,8 +101,10 @@ async def test_when_every_node_was_tried_the_client_backs_off():
         (problem(429, "queue-full", retry_after_s=3), 3),
         (Answer(429, problem(429, "queue-full").body, {"retry-after": "2"}), 2),
         (Answer(429, b"slow down", {"retry-after": "4"}), 4),
-        (Answer(429, b"slow down"), 1),
-        (Answer(429, b"slow down", {"retry-after": "Wed, 21 Oct 2015 07:28:00 GMT"}), 1),
+        (
+            Answer(429, b"", {"retry-after": f"{DAY} 07:28:06 GMT", "date": f"{DAY} 07:28:00 GMT"}),
+            6,
+        ),
     ],
 )
 @pytest.mark.asyncio
@@ -169,7 +159,7 @@ async def test_out_of_time_after_it_may_have_been_recorded(step):
         ([HangUp(), of_each(*[refused(429, "queue-full")] * 2, status=429), FULL], True),
         ([HangUp(), problem(422, "invalid-content"), FULL, FULL], True),
         ([problem(422, "invalid-content"), FULL, FULL], False),
-        ([of_each(*[refused(429, "queue-full")] * 2, status=429), FULL], False),
+        ([of_each(*[refused(429, "queue-full")] * 2, status=207), FULL], False),
     ],
 )
 @pytest.mark.asyncio
@@ -218,16 +208,6 @@ async def test_out_of_time_when_nothing_can_have_been_recorded():
                 await record(client)
         # The first node is skipped again in the second round.
         assert 2 == len(node.seen)
-
-
-@pytest.mark.asyncio
-async def test_an_attempt_that_is_cut_short_hides_no_reason():
-    """An untrusted certificate is reported instead of the final timeout."""
-    attempts = Attempts(NodePicker(2, attempt_timeout_s=1), timeout_s=60)
-    await attempts.prepare_retry(Failure("it is not trusted", may_be_recorded=False))
-    attempts._deadline = 0.0
-    with pytest.raises(OutOfTimeError, match="it is not trusted"):
-        await attempts.prepare_retry(Failure("ConnectTimeout", may_be_recorded=False))
 
 
 @pytest.mark.asyncio
@@ -340,7 +320,7 @@ async def test_a_malformed_batch_response_gives_unknown_outcomes(answer):
 @pytest.mark.asyncio
 async def test_many_calls_that_lose_a_node_move_on_together(monkeypatch):
     """Concurrent failures advance the client by only one node."""
-    monkeypatch.setattr("bitnexus.node.client.coalescing.MAX_REQUESTS", 8)
+    monkeypatch.setattr("bitnexus.node.client.calls.coalescing.MAX_REQUESTS", 8)
     async with (
         ScriptedNode(*[HangUp()] * 8) as first,
         ScriptedNode(*[committed] * 8) as second,
@@ -349,16 +329,6 @@ async def test_many_calls_that_lose_a_node_move_on_together(monkeypatch):
     ):
         await asyncio.gather(*(record(client, timeout_s=30.0) for _ in range(8)))
         assert (8, 8, 0) == (len(first.seen), len(second.seen), len(third.seen))
-
-
-@pytest.mark.asyncio
-async def test_a_late_failure_does_not_lead_back():
-    """A call that fails late at an abandoned node continues at the current node."""
-    nodes = HttpNodes(["http://a", "http://b", "http://c"], attempt_timeout_s=1)
-    for failed_at, expected in ((0, 1), (1, 2), (0, 2), (2, 0)):
-        nodes.leave(failed_at)
-        assert expected == nodes.current
-    await nodes.close()
 
 
 @pytest.mark.asyncio
@@ -371,24 +341,6 @@ async def test_an_https_node_is_checked_against_the_systems_roots():
             with pytest.raises(UnavailableError):
                 await record(client)
         assert [] == node.seen
-
-
-@pytest.mark.asyncio
-@pytest.mark.parametrize(("ends_s", "told"), [(5.0, "no connection"), (9.99, "bad certificate")])
-async def test_an_attempt_that_ran_out_of_time_hides_no_earlier_cause(monkeypatch, ends_s, told):
-    """The last connect times out just before the deadline."""
-    now_s = [0.0]
-    attempts = Attempts(NodePicker(1, attempt_timeout_s=10), timeout_s=10)
-    monkeypatch.setattr(attempts, "_loop", SimpleNamespace(time=lambda: now_s[0]))
-    attempts._deadline = 10.0
-    for detail, failed_s in (("bad certificate", 1.0), ("no connection", ends_s)):
-        attempts.begin()
-        now_s[0] = failed_s
-        attempts.note(Failure(detail, may_be_recorded=False))
-    now_s[0] = 10.0
-    with pytest.raises(OutOfTimeError) as ended:
-        await attempts.resume()
-    assert told in str(ended.value)
 
 
 @pytest.mark.asyncio

@@ -8,8 +8,7 @@ import pytest
 
 from bitnexus import AccessError, Ledger, LedgerClient, PositionError, UnavailableError, UsageError
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.client.event_stream import BlockStream
-from bitnexus.node.client.retrying import Attempts
+from bitnexus.node.client.calls.event_stream import BlockStream
 from bitnexus.node.keys.access import access_entry
 from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import guarded
@@ -48,16 +47,16 @@ async def test_subscriber_tries_every_node_even_if_cut_off_nodes_use_up_its_time
 
     def read_late(follower, event):
         if event.kind == "problem":
-            attempts[-1]._deadline = 0
+            calls[-1].deadline = 0
         return read(follower, event)
 
-    def make_attempts(*arguments):
-        attempts.append(Attempts(*arguments))
-        return attempts[-1]
+    def connect(follower, call):
+        calls.append(call)
+        return real_connect(follower, call)
 
-    attempts = []
+    calls, real_connect = [], BlockStream._connect
     monkeypatch.setattr(BlockStream, "_read", read_late)
-    monkeypatch.setattr("bitnexus.node.client.event_stream.Attempts", make_attempts)
+    monkeypatch.setattr(BlockStream, "_connect", connect)
     async with http_apis(*nodes) as servers, client_of(servers) as ledger:
         assert 1 == (await first_of(ledger.events(1))).index
         nodes[2].leader = None

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import re
 from contextlib import AsyncExitStack
+from math import inf
 
 import pytest
 import pytest_asyncio
@@ -15,6 +16,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from bitnexus import AccessError, DeclinedError, Ledger, LedgerClient, UnknownOutcomeError
 from bitnexus.node.client import tracing
+from bitnexus.node.client.policy.failover import Call
 from tests.node.books_stage import served_books
 from tests.node.scripted_node import ID, Answer, HangUp, ScriptedNode, Silence, receipt_for
 
@@ -66,14 +68,15 @@ def record(client):
     return client.record_transaction(user_id="ada", kind="k", payload=1, transaction_id=ID)
 
 
-async def test_a_slow_call_is_logged_with_its_attempts(slow_calls):
+async def test_a_slow_call_is_logged_with_its_attempts(slow_calls, monkeypatch):
     receipt = Answer(201, receipt_for(str(ID)), {"X-Request-Id": "r-2"})
     async with AsyncExitStack() as stack:
         scripts = HangUp(), Answer(503, b"", {"X-Request-Id": "a | b"}), Silence(), receipt
         urls = [(await stack.enter_async_context(ScriptedNode(one))).url for one in scripts]
         client = await stack.enter_async_context(LedgerClient(urls))
-        delays_s = iter([60, 60, 0.5])  # hedge only the third attempt
-        client._nodes.hedge_s = lambda _: next(delays_s)
+        monkeypatch.setattr(
+            Call, "_copy_due", lambda _, waiting: 0 if waiting[-1].node == 2 else inf
+        )
         await record(client)
     assert [
         (
@@ -89,7 +92,7 @@ async def test_a_call_that_times_out_is_logged_without_the_password(slow_calls, 
         node._script.append(Silence())
         url = node.url.replace("//", "//user:secret@")
         async with LedgerClient(url, timeout_s=0.3) as client:
-            client._pin.checked.add(client._nodes.urls[0])
+            client._session.http.pin.checked.add(client._session.http.urls[0])
             with pytest.raises(UnknownOutcomeError):
                 await record(client)
         node._script.clear()
@@ -115,7 +118,6 @@ async def test_each_blocking_call_is_a_child_span_and_reaches_the_node(books, sp
             Ledger(books.url, token=books.tokens["ada"]) as ledger,
             spans.tracer.start_as_current_span("checkout") as parent,
         ):
-            # The first call moves to the client's loop. The later calls stay in this thread.
             paid = [ledger.transfer(ada, shop, "1", "EUR") for _ in range(2)]
             with ledger.atomic() as group:
                 group.transfer(ada, shop, "1", "EUR")

@@ -25,7 +25,7 @@ from bitnexus import (
     verify_proof,
 )
 from bitnexus.node.client.environment import split_urls
-from bitnexus.node.client.retrying import Failure, OutOfTimeError
+from bitnexus.node.client.policy.failover import Failure
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
 from bitnexus.node.protocol.problem_kinds import ProblemKind, make_problem
 from bitnexus.node.protocol.rights import Right
@@ -60,7 +60,7 @@ def pay(ledger, payload=1, **more):
     return ledger.record_transaction(user_id="alice", kind="payment", payload=payload, **more)
 
 
-@pytest.mark.parametrize("kind", [*ERRORS, OutOfTimeError])
+@pytest.mark.parametrize("kind", ERRORS)
 def test_every_error_survives_pickling_and_copying(kind):
     if inspect.isfunction(kind.__init__):
         names = inspect.signature(kind).parameters

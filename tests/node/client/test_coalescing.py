@@ -2,12 +2,14 @@
 
 import asyncio
 import uuid
+from time import monotonic
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 
-from bitnexus.node.client import coalescing
-from bitnexus.node.client.coalescing import (
+from bitnexus.node.client.calls import coalescing
+from bitnexus.node.client.calls.coalescing import (
     MAX_REQUESTS,
     MAX_TOGETHER,
     MAX_TOGETHER_BYTES,
@@ -19,7 +21,7 @@ from bitnexus.node.client.errors import (
     RejectedError,
     UnavailableError,
 )
-from bitnexus.node.client.retrying import Attempts, Failure, NodePicker, OutOfTimeError
+from bitnexus.node.client.policy.failover import Call, Nodes
 from bitnexus.node.protocol.shapes import Fault, NewTransaction, Problem, Receipt
 
 pytestmark = pytest.mark.asyncio
@@ -35,7 +37,11 @@ def receipt_of(new):
     return Receipt(id=str(new.id), index=1, position=0, block_hash="00" * 32, timestamp="then")
 
 
-RETRY = Failure("try again", may_be_recorded=True, retry_after_s=0)
+RETRY = Problem(type="t", title="t", status=503, detail="try again")
+
+
+def new_call(timeout_s):
+    return Call(Nodes(["http://a"], lambda: 0), monotonic(), timeout_s, LONG_S)
 
 
 @pytest.fixture(autouse=True)
@@ -47,7 +53,9 @@ class CoalescerHarness:
     """A coalescer, and the requests that it makes; each waits until the test releases it."""
 
     def __init__(self):
-        self.coalescer = Coalescer(self._record_one, self._try_many)
+        self.coalescer = Coalescer(
+            SimpleNamespace(shares_requests=True), self._record_one, self._try_many
+        )
         self.alone = {}
         """The retry state of each call that was sent alone."""
         self.requests = []
@@ -59,15 +67,16 @@ class CoalescerHarness:
     def call(self, number, size_bytes=100, timeout_s=LONG_S):
         """Start a call for the transaction with this number."""
         new = NewTransaction(id=uuid.UUID(int=number), user_id="a", kind="k", payload=1)
-        attempts = Attempts(NodePicker(1, attempt_timeout_s=LONG_S), timeout_s)
+        attempts = new_call(timeout_s)
         return asyncio.create_task(self.coalescer.call(new, size_bytes, attempts))
 
     async def _record_one(self, new, attempts):
         self.alone[new.id.int] = attempts
         return (await self._answer([new]))[0]
 
-    async def _try_many(self, news, _attempts):
+    async def _try_many(self, news, call):
         receipts = await self._answer(news)
+        call.finish(call.start(monotonic()), monotonic(), states_outcome=True)
         return [self.instead.get(int(one.id.replace("-", ""), 16), one) for one in receipts]
 
     async def _answer(self, news):
@@ -120,7 +129,7 @@ async def test_steady_callers_fill_one_request_or_two_equal_requests(callers, si
 
     async def keep_calling(number):
         while len(desk.requests) < 10:
-            attempts = Attempts(NodePicker(1, attempt_timeout_s=LONG_S), LONG_S)
+            attempts = new_call(LONG_S)
             new = NewTransaction(id=uuid.UUID(int=number), user_id="a", kind="k", payload=1)
             await desk.coalescer.call(new, 1, attempts)
 
@@ -178,9 +187,9 @@ async def test_a_call_with_a_short_timeout_neither_waits_nor_limits_others():
 
 async def test_calls_keep_their_own_deadlines_after_a_shared_request_times_out():
     desk = CoalescerHarness()
-    desk.refused = lambda numbers: OutOfTimeError(RETRY) if len(numbers) > 1 else None
+    desk.refused = lambda numbers: UnavailableError("timed out") if len(numbers) > 1 else None
     await desk.answer([desk.call(number, timeout_s=100 * (number + 1)) for number in range(4)])
-    assert [300, 400] == [round(desk.alone[number].left_s(), -2) for number in (2, 3)]
+    assert [300, 400] == [round(desk.alone[number].deadline - monotonic(), -2) for number in (2, 3)]
 
 
 async def test_a_call_does_not_inherit_the_unknown_outcome_of_another_call():

@@ -13,7 +13,8 @@ from structlog.testing import capture_logs
 
 from bitnexus.node.api.http import handshakes
 from bitnexus.node.api.http.credentials import Credentials
-from bitnexus.node.client.ledger import AccessError, LedgerClient
+from bitnexus.node.client.errors import AccessError
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import ConfigError, NodeConfig
 from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import CERTIFICATE, TLS, guarded, write_clients

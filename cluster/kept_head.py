@@ -10,8 +10,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from bitnexus.node.client.calls.proofs import genesis_id
 from bitnexus.node.client.errors import ProtocolError
-from bitnexus.node.client.proof_calls import genesis_id
 from bitnexus.node.proofs.signed_head import HeadError, origin_of, parse_head
 from bitnexus.node.proofs.verify import ProofError
 

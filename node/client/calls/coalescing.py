@@ -5,28 +5,28 @@ calls wait and are then sent together. A single caller never waits. A call never
 that was already sent, so a read is never older than its call.
 
 A shared request delivers only the outcomes that a call would also get alone. In every other case
-the call continues alone in its caller's task, with its own deadline and the shared retry state.
+the call continues alone in its caller's task, with its own deadline and the attempts so far.
 """
 
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from copy import copy
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import msgspec
 
-from bitnexus.node.client.errors import LedgerClientError, RejectedError
+from bitnexus.node.client.errors import ProtocolError, RejectedError, UnavailableError
 from bitnexus.node.client.lazy_imports import asyncio
-from bitnexus.node.client.retrying import (
-    AttemptFailedError,
-    Attempts,
-    Failure,
-    OutOfTimeError,
-    worse_of,
-)
+from bitnexus.node.client.policy.failover import Call, Failure
+from bitnexus.node.client.policy.outcomes import DECIDED, outcome_of, worst_of
+from bitnexus.node.protocol.shapes import Problem
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
+
+    from bitnexus.node.client.transport.http_transport import Transport
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -46,14 +46,14 @@ MIN_TIMEOUT_S: Final = 1.0
 _UNAUTHENTICATED: Final = 401
 
 
-class _Call(msgspec.Struct, Generic[Item, Result]):
+class _Entry(msgspec.Struct, Generic[Item]):
     item: Item
     size_bytes: int
-    attempts: Attempts
-    outcome: asyncio.Future[Result | Attempts]
-    """The result, or the retry state with which the call continues alone."""
+    call: Call
+    outcome: asyncio.Future[Any]
+    """The result, or the `Call` if the item continues alone."""
 
-    def settle(self, outcome: Result | Attempts | BaseException) -> None:
+    def settle(self, outcome: object) -> None:
         """Deliver the outcome, unless the caller was cancelled."""
         if self.outcome.done():
             return
@@ -62,52 +62,48 @@ class _Call(msgspec.Struct, Generic[Item, Result]):
         else:
             self.outcome.set_result(outcome)
 
-    def continue_alone(self, shared: Attempts) -> None:
-        self.settle(self.attempts.after(shared))
+    def continue_alone(self, shared: Call) -> None:
+        self.call.attempts = list(map(copy, shared.attempts))
+        self.settle(self.call)
 
 
 class Coalescer(Generic[Item, Result]):
-    """Coalesces one kind of call of one client. Use it on a single event loop."""
+    """Coalesces one kind of call of one client."""
 
     def __init__(
         self,
-        send_one: Callable[[Item, Attempts], Awaitable[Result]],
-        try_many: Callable[
-            [list[Item], Attempts], Awaitable[Sequence[Result | LedgerClientError | Failure | None]]
-        ],
+        transport: Transport,
+        send_one: Callable[[Item, Call], Awaitable[Result]],
+        send_many: Callable[[list[Item], Call], Awaitable[Sequence[object]]],
         *,
         max_bytes: int = MAX_TOGETHER_BYTES,
     ) -> None:
-        """`send_one` makes a whole call, including its retries.
+        """`send_one` makes a whole call, and `send_many` makes one exchange.
 
-        `try_many` sends one shared request, and returns for each item its result, its error, a
-        failure to retry, or None to send it alone. It raises RejectedError if the whole request is
-        rejected.
+        `send_many` returns for each item its result, error or problem, or None to send it alone.
         """
+        self._transport = transport
         self._send_one = send_one
-        self._try_many = try_many
+        self._send_many = send_many
         self._max_bytes = max_bytes
-        self._waiting: list[_Call[Item, Result]] = []
+        self._waiting: list[_Entry[Item]] = []
         self._callers = 0
         self._in_flight: set[object] = set()
         """The task of each shared request, and the outcome of each call that was sent alone."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
 
-    async def call(self, item: Item, size_bytes: int, attempts: Attempts) -> Result:
+    async def call(self, item: Item, size_bytes: int, call: Call) -> Result:
         """Return the result of one item, which adds about `size_bytes` to a shared request."""
-        if attempts.is_direct():
-            return await self._send_one(item, attempts)
-        loop = asyncio.get_running_loop()
-        if attempts.timeout_s < MIN_TIMEOUT_S:
-            return await self._send_one(item, attempts)
-        future: asyncio.Future[Result | Attempts] = loop.create_future()
-        self._waiting.append(_Call(item, size_bytes, attempts, future))
+        if not self._transport.shares_requests or call.timeout_s < MIN_TIMEOUT_S:
+            return await self._send_one(item, call)
+        future = asyncio.get_running_loop().create_future()
+        self._waiting.append(_Entry(item, size_bytes, call, future))
         self._callers += 1
         self._send()
         try:
-            outcome = await future
-            return await self._send_one(item, outcome) if isinstance(outcome, Attempts) else outcome
+            outcome: Result = await future
+            return await self._send_one(item, call) if outcome is call else outcome
         finally:
             self._callers -= 1
             self._release(future)
@@ -136,7 +132,7 @@ class Coalescer(Generic[Item, Result]):
         while self._waiting:
             self._start(self._take())
 
-    def _take(self) -> list[_Call[Item, Result]]:
+    def _take(self) -> list[_Entry[Item]]:
         """Dequeue the oldest calls that fit into one request, and leave the others their share."""
         share = math.ceil(self._callers / MAX_REQUESTS)
         most = min(share, MAX_TOGETHER) if share >= MIN_SHARE else MAX_TOGETHER
@@ -150,51 +146,40 @@ class Coalescer(Generic[Item, Result]):
         del self._waiting[:count]
         return _open_of(calls)
 
-    def _start(self, calls: list[_Call[Item, Result]]) -> None:
+    def _start(self, calls: list[_Entry[Item]]) -> None:
         if len(calls) == 1:
             self._in_flight.add(calls[0].outcome)
-            calls[0].settle(calls[0].attempts)
+            calls[0].settle(calls[0].call)
         elif calls:
             task = asyncio.ensure_future(self._share(calls))
             self._in_flight.add(task)
             self._tasks.add(task)
             task.add_done_callback(lambda _: self._end(task, calls))
 
-    async def _share(self, calls: list[_Call[Item, Result]]) -> None:
+    async def _share(self, calls: list[_Entry[Item]]) -> None:
         """Send calls together while several need an attempt. A retry omits cancelled calls."""
-        shared = Attempts.shared_by([call.attempts for call in calls])
-        try:
-            while len(calls := _open_of(calls)) > 1:
-                await self._attempt(calls, shared)
-                if len(_open_of(calls)) > 1:
-                    await shared.resume()
-        except OutOfTimeError:
-            pass  # each call finds out alone whether its own time is up
-        except RejectedError as error:
-            if error.problem.status == _UNAUTHENTICATED and not shared.may_be_recorded:
-                for call in calls:
-                    call.settle(error)
-        for call in _open_of(calls):
-            call.continue_alone(shared)
+        shared = copy(min((entry.call for entry in calls), key=lambda call: call.deadline))
+        shared.attempts, shared.is_shared = [], True
+        shared.traces = [trace for entry in calls for trace in entry.call.traces]
+        shared.is_wanted = lambda: len(_open_of(calls)) == len(calls)
+        while len(calls := _open_of(calls)) > 1:
+            try:
+                _deliver(calls, await self._send_many([e.item for e in calls], shared), shared)
+                continue
+            except UnavailableError:
+                if not shared.is_wanted():
+                    continue
+            except ProtocolError as error:
+                shared.retry(Failure(str(error), may_be_recorded=True), monotonic())
+            except RejectedError as error:
+                if error.problem.status == _UNAUTHENTICATED and not shared.may_be_recorded:
+                    for entry in calls:
+                        entry.settle(error)
+            break
+        for entry in _open_of(calls):
+            entry.continue_alone(shared)
 
-    async def _attempt(self, calls: list[_Call[Item, Result]], shared: Attempts) -> None:
-        try:
-            outcomes = await self._try_many([call.item for call in calls], shared)
-        except AttemptFailedError as error:
-            shared.note(error.failure)
-            return
-        failure = None
-        for call, outcome in zip(calls, outcomes, strict=True):
-            if outcome is None:
-                call.continue_alone(shared)
-            elif isinstance(outcome, Failure):
-                failure = worse_of(failure, outcome)
-            else:
-                call.settle(outcome)
-        if failure is not None:
-            shared.note(failure)
-
-    def _end(self, task: asyncio.Task[None], calls: list[_Call[Item, Result]]) -> None:
+    def _end(self, task: asyncio.Task[None], calls: list[_Entry[Item]]) -> None:
         """Pass a cancellation or an unexpected exception to all calls of a shared request."""
         self._tasks.remove(task)
         if task.cancelled():
@@ -212,5 +197,21 @@ class Coalescer(Generic[Item, Result]):
                 asyncio.get_running_loop().call_soon(self._send)
 
 
-def _open_of(calls: list[_Call[Item, Result]]) -> list[_Call[Item, Result]]:
+def _deliver(calls: list[_Entry[Item]], outcomes: Sequence[object], shared: Call) -> None:
+    failures = []
+    for entry, received in zip(calls, outcomes, strict=True):
+        outcome = outcome_of(received) if isinstance(received, Problem) else received
+        if isinstance(outcome, Failure):
+            failures.append(outcome)
+        elif outcome is None or (
+            isinstance(outcome, RejectedError) and not isinstance(outcome, DECIDED)
+        ):
+            entry.continue_alone(shared)  # the text of a rejection refers to the shared request
+        else:
+            entry.settle(outcome)
+    if failures:
+        shared.retry(worst_of(failures), monotonic())
+
+
+def _open_of(calls: list[_Entry[Item]]) -> list[_Entry[Item]]:
     return [call for call in calls if not call.outcome.done()]

@@ -8,6 +8,7 @@ HTTP request also carries both values, so any other node rejects the request wit
 
 from __future__ import annotations
 
+from threading import RLock
 from typing import TYPE_CHECKING
 
 from bitnexus.node.client.errors import ClusterMismatchError
@@ -27,6 +28,7 @@ class ClusterPin:
         self.checked: set[str] = set()
         """The nodes that can receive requests."""
         self._foreign: set[str] = set()
+        self._lock = RLock()
 
     def fix_incarnation(self, incarnation: str) -> None:
         """Accept only this incarnation, and no later one."""
@@ -38,14 +40,19 @@ class ClusterPin:
         `incarnations` are the node's, starting with its cluster id. The sequence is empty for a
         node that does not report them, and such a node is accepted.
         """
-        if incarnations:
-            accepted = incarnations if self._follows_recoveries else incarnations[-1:]
-            if self._is_other_cluster(incarnations) or self.incarnation not in {None, *accepted}:
-                return False
-            if self.incarnation not in {None, incarnations[-1]}:
-                self.checked.clear()
-            self.cluster_id, self.incarnation = incarnations[0], incarnations[-1]
-        self._accept(node)
+        with self._lock:  # two threads must not pin different histories
+            if incarnations:
+                accepted = incarnations if self._follows_recoveries else incarnations[-1:]
+                if self._is_other_cluster(incarnations) or self.incarnation not in {
+                    None,
+                    *accepted,
+                }:
+                    return False
+                if self.incarnation not in {None, incarnations[-1]}:
+                    self.checked.clear()
+                self.cluster_id, self.incarnation = incarnations[0], incarnations[-1]
+            self.checked.add(node)
+            self._foreign.discard(node)
         return True
 
     def exclude(self, node: str, incarnations: Sequence[str] = (), *, among: Iterable[str]) -> str:
@@ -79,7 +86,3 @@ class ClusterPin:
 
     def _is_other_cluster(self, incarnations: Sequence[str]) -> bool:
         return self.cluster_id not in {None, incarnations[0]}
-
-    def _accept(self, node: str) -> None:
-        self.checked.add(node)
-        self._foreign.discard(node)

@@ -1,4 +1,4 @@
-"""`Ledger` uses the socket in the caller's thread, and moves a slow or failed call to its loop."""
+"""`Ledger` runs each call in the caller's thread, also through failures, signals and forks."""
 
 import json
 import signal
@@ -13,10 +13,12 @@ import pytest
 
 from bitnexus import Ledger, NewTransaction, RejectedError, UnavailableError, UnknownOutcomeError
 from bitnexus.cluster.bench.secure_loads import write_certificates
-from bitnexus.node.client import blocking, leader, retrying, socket_stream
+from bitnexus.node.client.policy import failover
+from bitnexus.node.client.transport import blocking_driver
 from tests.node.access_stage import CERTIFICATE
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FIRST, node_after
+from tests.node.scripted_node import start_at
 from tests.support.subprocesses import run_python
 
 DEADLINE_S = 60
@@ -102,21 +104,11 @@ def other():
 
 
 @pytest.fixture
-def moved(monkeypatch):
-    """An event that is set when a call moves to the loop. Slowness alone moves no call."""
-    event, call = threading.Event(), blocking._LoopThread.call
-    monkeypatch.setattr(blocking._LoopThread, "call", lambda *both: event.set() or call(*both))
-    monkeypatch.setattr(retrying, "MAX_BLOCKING_S", DEADLINE_S)
-    monkeypatch.setattr(leader.LeaderFinder, "is_due", lambda _: False)
-    return event
-
-
-@pytest.fixture
-def ledger(node, other, moved):
+def ledger(node, other):
     """A client with an open connection to `node`."""
     with Ledger([node.url, other.url], attempt_timeout_s=DEADLINE_S) as ledger:
         pay(ledger)
-        for state in moved, node.seen, node.received:
+        for state in node.seen, node.received:
             state.clear()
         yield ledger
 
@@ -128,31 +120,36 @@ def pay(ledger, **more):
 LARGE = [NewTransaction(user_id="ada", kind="note", payload="x" * 7000)] * 1000
 
 
-def test_small_and_large_calls_use_one_connection_and_no_loop(ledger, node, moved):
+def test_small_and_large_calls_use_one_connection(ledger, node):
     assert pay(ledger).id == node.seen[0]["id"]
     assert len(LARGE) == len(ledger.record_transactions(LARGE))
-    assert (False, 1) == (moved.is_set(), len(set(node.ports)))
+    assert 1 == len(set(node.ports))
 
 
-def test_a_slow_request_continues_on_the_loop_and_is_sent_once(ledger, node, moved, monkeypatch):
-    monkeypatch.setattr(retrying, "MAX_BLOCKING_S", 0.001)
-    node.script = [lambda handler: moved.wait(DEADLINE_S) and handler.accept()]
-    assert len(LARGE) == len(ledger.record_transactions(LARGE))
-    pay(ledger)
-    assert (2, 1) == (len(node.seen), len(set(node.ports)))
+NO_THREADS = """
+import sys, threading
+from bitnexus import Ledger
+with Ledger(sys.argv[1:]) as ledger:
+    ledger.record_transaction(user_id="ada", kind="payment", payload=1)
+    print(len(sys._current_frames()), "asyncio" in sys.modules)
+"""
 
 
-def test_a_broken_connection_fails_over_with_the_same_id(ledger, node, other, moved):
+def test_a_call_with_a_failover_needs_neither_a_thread_nor_asyncio(node, other):
+    node.script = [Handler.hang_up]
+    assert "1 False\n" == run_python(NO_THREADS, node.url, other.url)
+
+
+def test_a_broken_connection_fails_over_with_the_same_id(ledger, node, other):
     node.script = [Handler.hang_up]
     pay(ledger)
     assert node.seen == other.seen
-    moved.clear()
     pay(ledger)
-    assert (False, 2) == (moved.is_set(), len(other.seen))
+    assert 2 == len(other.seen)
 
 
 def test_a_frozen_node_is_hedged_and_disconnected(ledger, node, other):
-    node.script, ledger._client._nodes.silence_s = [Handler.freeze], 0.01
+    node.script, failover.SILENCE_S = [Handler.freeze], 0.01
     pay(ledger)
     assert node.disconnected.wait(DEADLINE_S)
     assert node.seen == other.seen
@@ -160,7 +157,7 @@ def test_a_frozen_node_is_hedged_and_disconnected(ledger, node, other):
 
 def test_the_first_request_can_still_win_after_hedging(ledger, node, other):
     node.script = [lambda handler: handler.accept(lambda: other.received.wait(DEADLINE_S))]
-    other.script, ledger._client._nodes.silence_s = [Handler.freeze], 0.01
+    other.script, failover.SILENCE_S = [Handler.freeze], 0.01
     assert [pay(ledger).id] * 2 == [one["id"] for one in node.seen + other.seen]
 
 
@@ -199,7 +196,7 @@ def test_an_early_rejection_of_a_large_body_is_received(ledger, node):
         ledger.record_transactions(LARGE)
 
 
-def test_ctrl_c_ends_a_call_and_its_connection(ledger, node, moved):
+def test_ctrl_c_ends_a_call_and_its_connection(ledger, node, other):
     def interrupt(handler):
         signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
         handler.freeze()
@@ -208,29 +205,20 @@ def test_ctrl_c_ends_a_call_and_its_connection(ledger, node, moved):
     with pytest.raises(KeyboardInterrupt):
         pay(ledger)
     assert node.disconnected.wait(DEADLINE_S)
-    assert not moved.is_set()
-    pay(ledger)
-    moved.clear()
-    assert (pay(ledger).id, False) == (node.seen[-1]["id"], moved.is_set())
-
-
-def test_a_later_call_takes_no_lock_that_ctrl_c_could_leave_locked(ledger, monkeypatch):
-    monkeypatch.setattr(blocking._this_process(), "lock", None)
-    assert 1 == pay(ledger).index
+    assert pay(ledger).id == (node.seen + other.seen)[-1]["id"]
 
 
 def test_the_timeout_of_a_signal_handler_reaches_the_caller(ledger, other, monkeypatch):
     def expire(*_, **__):
         raise TimeoutError("the application's alarm")
 
-    monkeypatch.setattr(socket_stream, "wait_for_socket", expire)
+    monkeypatch.setattr(blocking_driver, "_poll", expire)
     with pytest.raises(TimeoutError, match="alarm"):
         pay(ledger)
     assert [] == other.seen
 
 
-def test_another_thread_calls_and_closes_during_a_direct_call(ledger, node, monkeypatch):
-    monkeypatch.setattr(retrying, "MAX_BLOCKING_S", 0.25)
+def test_another_thread_calls_and_closes_during_a_call(ledger, node):
     node.script = [Handler.freeze]
     with ThreadPoolExecutor(1) as pool:
         frozen = pool.submit(pay, ledger)
@@ -242,7 +230,7 @@ def test_another_thread_calls_and_closes_during_a_direct_call(ledger, node, monk
 
 
 def test_an_untrusted_certificate_or_another_host_name_is_rejected(tmp_path, monkeypatch):
-    monkeypatch.setattr(retrying, "_FIRST_PAUSE_S", 3600)  # no retry fits into the timeout
+    monkeypatch.setattr(failover, "_LAST_START_S", 3600)  # no retry fits into the timeout
     ca_file, key_pair = write_certificates(tmp_path, "ledger.example")
     with scripted("https", key_pair) as server:
         for trusted, cause in (CERTIFICATE, "verify failed"), (ca_file, "Hostname mismatch"):
@@ -252,25 +240,24 @@ def test_an_untrusted_certificate_or_another_host_name_is_rejected(tmp_path, mon
     assert [] == server.seen
 
 
-def test_reads_are_direct_and_a_direct_call_rejects_a_superseded_node(moved):
+def test_a_call_rejects_a_superseded_node():
     old, recovered = node_after(), node_after(FIRST)
     with serving(old, recovered) as urls, Ledger(urls) as ledger:
-        nodes = ledger._client._nodes
-        for nodes.current in 0, 1:
+        for address in 0, 1:
+            start_at(ledger, address)
             pay(ledger)
-        nodes.current = 0
-        ledger._client._pin.checked.add(urls[0])  # only the request's own header protects it now
+        start_at(ledger, 0)
+        ledger._client._session.http.pin.checked.add(
+            urls[0]
+        )  # only the request's own header protects it now
         pay(ledger)
-        moved.clear()
         assert 2 == len(list(ledger.transactions("ada", page_size=1)))
-        assert (1, False) == (old.recorded, moved.is_set())
+        assert 1 == old.recorded
 
 
 PRELUDE = """
 import os, sys
 from bitnexus import Ledger, UsageError
-from bitnexus.node.client import blocking, retrying
-retrying.MAX_BLOCKING_S = retrying.SILENCE_S = 600
 ledger = Ledger(sys.argv[1], timeout_s=600, attempt_timeout_s=600)
 pay = lambda: ledger.record_transaction(user_id="ada", kind="payment", payload=1)
 pay()
@@ -279,7 +266,6 @@ FORK = """
 import ctypes, warnings
 warnings.simplefilter("ignore", DeprecationWarning)
 group = ledger.atomic()
-ledger._thread._wait_until_idle()  # as under uWSGI, because such a fork copies held locks
 if not {fork}():
     try:
         with group:
@@ -288,7 +274,6 @@ if not {fork}():
         pay(), pay(), ledger.close()
     sys.exit()
 os.wait()
-blocking._LoopThread.call = None
 pay()
 """
 
@@ -327,17 +312,15 @@ def test_an_async_client_refuses_the_connections_of_its_parent_process(node):
 
 
 GEVENT = """
-call, blocking._LoopThread.call = blocking._LoopThread.call, None
 pay()
 frozen = gevent.spawn(pay)
 gevent.idle()
 frozen.kill()
-blocking._LoopThread.call = call
 print(type(frozen.value).__name__, pay().index)
 """
 
 
-def test_a_direct_call_blocks_only_its_greenlet_and_can_be_killed(node):
+def test_a_call_blocks_only_its_greenlet_and_can_be_killed(node):
     def freeze_on_first_connection(handler):
         (handler.freeze if handler.client_address[1] == node.ports[0] else handler.accept)()
 
@@ -348,7 +331,5 @@ def test_a_direct_call_blocks_only_its_greenlet_and_can_be_killed(node):
 
 
 def test_a_platform_without_poll_uses_select(node):
-    run_python(
-        f"import select; del select.poll{PRELUDE}blocking._LoopThread.call = None; pay()", node.url
-    )
+    run_python(f"import select; del select.poll{PRELUDE}pay()", node.url)
     assert 2 == len(node.seen)

@@ -7,31 +7,23 @@ except for byte order marks and bare carriage returns, which nodes never send.
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
+from time import monotonic
 from typing import TYPE_CHECKING, Final, Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
-from msgspec.structs import replace
 
 from bitnexus.node.client.errors import PositionError, UsageError
-from bitnexus.node.client.http import ReadError, RequestError
-from bitnexus.node.client.lazy_imports import asyncio
-from bitnexus.node.client.outcomes import refusal
-from bitnexus.node.client.retrying import (
-    RETRIED,
-    Attempts,
-    Failure,
-    failure_at,
-    failure_of,
-    problem_of,
-)
+from bitnexus.node.client.policy.failover import Attempt, Call, Failure
+from bitnexus.node.client.policy.messages import ReadError, Request, Response
+from bitnexus.node.client.policy.outcomes import failure_in, problem_of, refusal
 from bitnexus.node.protocol.problem_kinds import TYPE_PREFIX, ProblemKind
 from bitnexus.node.protocol.shapes import BlockDetail, BlockSummary
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+    from collections.abc import AsyncGenerator, Mapping
 
-    from bitnexus.node.client.retrying import HttpNodes
+    from bitnexus.node.client.calls.session import Session
+    from bitnexus.node.client.transport.http11 import Connection
 
 
 class _Block(Protocol):
@@ -45,7 +37,6 @@ EventShape = TypeVar("EventShape", bound=_Block)
 
 _POSITION_LOST: Final = TYPE_PREFIX + ProblemKind.POSITION_LOST
 _EVENTS: Final = "/api/v1/ledger/events"
-_OK: Final = 200
 _STEADY_S: Final = 9.0
 """A stream that lasts this long counts as healthy, even if it delivered no block."""
 _SILENCE_S: Final = 7.0
@@ -125,22 +116,14 @@ def _text(value: bytes) -> str:
         raise StreamError("the event stream is not valid UTF-8") from error
 
 
-class _FailoverError(Exception):
-    """The current node cannot continue the stream, so the client must fail over."""
-
-    def __init__(self, failure: Failure) -> None:
-        super().__init__(failure.detail)
-        self.failure = failure
-
-
 class BlockStream(Generic[EventShape]):
     """A stream of committed blocks that fails over between nodes."""
 
     def __init__(
         self,
-        nodes: HttpNodes,
+        session: Session,
         first: int | None,
-        timeout_s: float,
+        timeout_s: float | None,
         shape: type[EventShape],
         *,
         previous_hash: str | None = None,
@@ -154,7 +137,7 @@ class BlockStream(Generic[EventShape]):
         _check_arguments(first, filters or {})
         if previous_hash is not None and (first is None or first < 1):
             raise UsageError("previous_hash requires a from_index of 1 or more")
-        self._nodes = nodes
+        self._session = session
         self._next = first - 1 if first and repeats_previous else first
         self._after_hash = first
         """The index after the block that has `_last_hash`."""
@@ -163,50 +146,56 @@ class BlockStream(Generic[EventShape]):
         self._is_filtered = filters is not None
         self._parameters = filters or {"transactions": "true" if shape is BlockDetail else "false"}
         self._last_hash = previous_hash
-        self._head_s = nodes.silence_s if nodes.count > 1 else nodes.attempt_timeout_s
-        """The timeout for the response headers. It grows after each failed request."""
 
     async def blocks(self) -> AsyncGenerator[EventShape, None]:
         """Yield the blocks in order, reconnecting to another node after a failure."""
-        clock = asyncio.get_running_loop()
-        attempts = Attempts(self._nodes, self._timeout_s)
+        http, call = self._session.http, self._session.call(self._timeout_s)
         accepted_by: set[str] = set()  # since the last stream that worked
         while True:
-            url = self._nodes.urls[attempts.begin()]
-            began, before = clock.time(), self._last_hash
-            is_first_chance = False
+            connection, reader = await self._connect(call), EventReader()
+            began, before, incarnation = monotonic(), self._last_hash, http.pin.incarnation
+            detail = "the stream has ended"
             try:
-                async with self._connection(url, attempts) as parts:
-                    is_first_chance = url not in accepted_by
-                    accepted_by.add(url)
-                    reader = EventReader()
-                    async for part in parts:
-                        for event in reader.feed(part):
-                            block = self._read(event)
-                            if block is not None:
-                                yield block
-                failure = Failure(f"{url}: the stream has ended", may_be_recorded=False)
-            except RequestError as error:
-                failure = failure_at(url, error)
-                self._head_s = min(self._head_s * 1.5, self._nodes.attempt_timeout_s)
-            except StreamError as error:
-                failure = Failure(f"{url}: {error}", may_be_recorded=False)
-            except _FailoverError as error:
-                failure = error.failure
-            has_worked = self._last_hash != before or clock.time() - began > _STEADY_S
-            if has_worked:
+                while part := await http.read_part(connection, _SILENCE_S):
+                    http.require_current(incarnation, ReadError)
+                    for event in reader.feed(part):
+                        if (block := self._read(event)) is not None:
+                            yield block
+            except (ReadError, StreamError) as error:
+                detail = str(error)
+            finally:
+                connection.stream.close()
+            if self._last_hash != before or monotonic() - began > _STEADY_S:
                 accepted_by.clear()
-            if (has_worked or is_first_chance) and not self._nodes.waits.is_closed:
+            if connection.url not in accepted_by:
                 # The timeout limits the search for a node. A node needs seconds to detect that it
                 # is cut off, which must not use up the time for the other nodes.
-                attempts = Attempts(self._nodes, self._timeout_s)
-            await attempts.prepare_retry(failure)
+                call.renew(monotonic())
+            accepted_by.add(connection.url)
+            call.retry(Failure(f"{connection.url}: {detail}", may_be_recorded=False), monotonic())
 
-    @asynccontextmanager
-    async def _connection(
-        self, url: str, attempts: Attempts
-    ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """Open the stream at the current position. Raises _FailoverError or RejectedError."""
+    async def _connect(self, call: Call) -> Connection:
+        """Open the stream at the current position."""
+        http, request = self._session.http, self._request()
+        streams: list[Connection] = []
+
+        async def work(attempt: Attempt) -> Response | Failure:
+            response = await http.send(request, attempt, call, streams=streams)
+            return failure_in(response) or response
+
+        try:
+            response = await http.run(call, work, is_read=True)
+            for connection in streams:
+                if connection.url == response.url:
+                    streams.remove(connection)
+                    return connection
+        finally:
+            for loser in streams:
+                loser.stream.close()
+        problem = problem_of(response)
+        raise PositionError(problem.detail) if problem.type == _POSITION_LOST else refusal(problem)
+
+    def _request(self) -> Request:
         parameters = dict(self._parameters)
         headers = {}
         if self._is_filtered and self._last_hash is not None:
@@ -218,22 +207,10 @@ class BlockStream(Generic[EventShape]):
             headers["last-event-id"] = str(self._next - 1)
         elif self._next is not None:
             parameters["from"] = "0"
-        head_s = min(self._head_s, attempts.left_s())
-        async with self._nodes.open_stream(
-            url, _EVENTS, parameters, headers, head_s=head_s, lookups=attempts.lookups
-        ) as (response, parts):
-            if response.status_code != _OK:
-                content = b"".join([part async for part in _with_idle_timeout(url, parts)])
-                problem = problem_of(replace(response, content=content))
-                if problem.type == _POSITION_LOST:
-                    raise PositionError(problem.detail)
-                if response.status_code not in RETRIED:
-                    raise refusal(problem)
-                raise _FailoverError(failure_of(problem))
-            yield _with_idle_timeout(url, parts)
+        return Request("GET", _EVENTS, parameters=parameters, headers=headers)
 
     def _read(self, event: StreamEvent) -> EventShape | None:
-        """Decode an event and check that its block is the next one. Raises _FailoverError."""
+        """Decode an event and check that its block is the next one. Raises StreamError."""
         if event.kind not in {"message", "progress"}:
             raise _end_error(event)
         if event.data is None:
@@ -243,12 +220,12 @@ class BlockStream(Generic[EventShape]):
         try:
             block = msgspec.json.decode(event.data, type=self._shape)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise _failover(f"an event is not a valid block: {error}") from error
+            raise StreamError(f"an event is not a valid block: {error}") from error
         expected = block.index if self._next is None else self._next
         if self._is_filtered:
             expected = max(expected, block.index)
         if (event.id, block.index) != (str(expected), expected):
-            raise _failover(f"received block {block.index}, but expected block {expected}")
+            raise StreamError(f"received block {block.index}, but expected block {expected}")
         if isinstance(block, BlockSummary) and self._last_hash not in {None, block.previous_hash}:
             raise PositionError(
                 f"block {block.index} does not continue the subscriber's chain: its previous "
@@ -260,37 +237,20 @@ class BlockStream(Generic[EventShape]):
         return block
 
 
-async def _with_idle_timeout(url: str, parts: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    """Yield the chunks of a body. Raises ReadError after `_SILENCE_S` without data."""
-    while True:
-        try:
-            async with asyncio.timeout(_SILENCE_S):
-                part = await anext(parts, b"")
-        except TimeoutError as error:
-            raise ReadError(url, f"no data received for {_SILENCE_S:g} s") from error
-        if not part:
-            return
-        yield part
-
-
-def _end_error(event: StreamEvent) -> PositionError | _FailoverError:
+def _end_error(event: StreamEvent) -> PositionError | StreamError:
     """Convert the final event of a stream to an error."""
     try:
         reason = msgspec.json.decode(event.data or b"", type=_Reason)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return _failover(f"the stream ended with {event.kind[:40]!r}")
+        return StreamError(f"the stream ended with {event.kind[:40]!r}")
     if reason.type == _POSITION_LOST:
         return PositionError(reason.detail)
-    return _failover(reason.detail)
+    return StreamError(reason.detail)
 
 
 class _Reason(msgspec.Struct):
     detail: str
     type: str = ""
-
-
-def _failover(detail: str) -> _FailoverError:
-    return _FailoverError(Failure(detail, may_be_recorded=False))
 
 
 def _check_arguments(first: object, filters: Mapping[str, object]) -> None:

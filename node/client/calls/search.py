@@ -8,9 +8,15 @@ from typing import TypedDict
 
 import msgspec
 
+from bitnexus.node.client.calls.arguments import (
+    Moment,
+    as_text,
+    path_segment,
+    period_query,
+    texts_query,
+    validating,
+)
 from bitnexus.node.client.errors import UsageError
-from bitnexus.node.client.http_calls import Moment, as_text, moment_text, path_segment, query_of
-from bitnexus.node.client.outcomes import validating
 from bitnexus.node.protocol.input.operations import AmountLike, amount_text
 
 MetadataValue = str | int | float | bool | Decimal
@@ -37,16 +43,24 @@ def filter_query(filters: SearchFilters) -> dict[str, str]:
     if unknown := filters.keys() - SearchFilters.__annotations__.keys():
         known = ", ".join(SearchFilters.__annotations__)
         raise TypeError(f"unexpected keyword argument {min(unknown)!r}. The filters are {known}")
-    query = query_of(
-        **{"from": moment_text(filters.get("since")), "to": moment_text(filters.get("until"))}
-    )
+    query = period_query(filters.get("since"), filters.get("until"))
     query |= bounds_query(
         min_amount=filters.get("min_amount"), max_amount=filters.get("max_amount")
     )
-    for name in ("currency", "memo"):
-        if (text := filters.get(name)) is not None:
-            query[name] = as_text(name, text)
+    query |= texts_query(currency=filters.get("currency"), memo=filters.get("memo"))
     return query | metadata_query(filters.get("metadata"))
+
+
+def accounts_query(
+    prefix: str,
+    match: str | None,
+    low: AmountLike | None,
+    high: AmountLike | None,
+    metadata: object,
+) -> dict[str, str]:
+    """Return the query parameters that select accounts. Raises UsageError."""
+    query = bounds_query(min_balance=low, max_balance=high) | metadata_query(metadata)
+    return query | {"prefix": as_text("prefix", prefix)} | texts_query(match=match)
 
 
 def bounds_query(**bounds: AmountLike | None) -> dict[str, str]:

@@ -1,30 +1,120 @@
-"""Starts operating-system threads and waits for threads and sockets, also under gevent.
+"""The thread whose event loop runs the nodes of all `MemoryLedger`s, also under gevent.
 
 Under gevent, `threading.Thread` starts a greenlet. asyncio stores the running loop per
 operating-system thread, so a loop in a greenlet appears to run in every other greenlet too, and
-Django then refuses all ORM calls. The client's loop therefore always gets a real thread.
+Django then refuses all ORM calls. This loop therefore always gets a real thread.
 """
 
 from __future__ import annotations
 
+import asyncio
+import atexit
+import os
 import sys
 import threading
+from concurrent.futures import CancelledError
 from contextlib import contextmanager, suppress
-from contextvars import copy_context
-from functools import partial
+from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 
-from bitnexus.node.client.lazy_imports import asyncio, select
+from bitnexus.node.client.errors import UsageError
+from bitnexus.node.client.transport.connector import unpatched
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Coroutine, Iterator
     from queue import SimpleQueue
 
 Value = TypeVar("Value")
 
 _SIGNAL_CHECK_S: Final = 0.25
 """A signal that arrives just before a wait does not end it. Its handler runs within this time."""
+
+
+_STOP_S: Final = 2.0
+"""How long to wait at exit for connections to close."""
+
+
+class LoopThread:
+    """An event loop in a background thread that stops when the program exits."""
+
+    def __init__(self) -> None:
+        self._on_closed: Callable[[], object] = lambda: None
+        self._pid = os.getpid()
+        try:
+            self.loop = start_thread(new_loop_factory(), self._run)
+        except RuntimeError as error:
+            raise UsageError(f"the interpreter is shutting down: {error}") from error
+
+    def call(self, work: Coroutine[Any, Any, Value]) -> Value:
+        """Run `work` in the loop and return its result. An interruption cancels it."""
+        if asyncio._get_running_loop() is self.loop:  # noqa: SLF001 - exported by asyncio
+            work.close()
+            raise UsageError(
+                "a MemoryLedger cannot be called from its own event loop: use AsyncMemoryLedger"
+            )
+        if self.loop.is_closed():
+            work.close()
+            raise UsageError("the interpreter is shutting down")
+        tasks: list[asyncio.Task[Value]] = []
+        with wakeup() as done:
+
+            def begin() -> None:
+                tasks.append(self.loop.create_task(work))
+                tasks[0].add_done_callback(lambda _: done.set())
+
+            try:
+                self.loop.call_soon_threadsafe(begin)
+                done.wait()
+            except BaseException:
+                self._call_soon(lambda: [task.cancel() for task in tasks])
+                raise
+        if tasks[0].cancelled():
+            # asyncio's own CancelledError would bypass the caller's `except Exception`.
+            raise CancelledError
+        return tasks[0].result()
+
+    def close_soon(self, resource: Any) -> None:  # noqa: ANN401 - anything with `aclose`
+        """Close a resource in the background. The garbage collector can safely call this."""
+        self._call_soon(lambda: asyncio.ensure_future(resource.aclose()))
+
+    def stop(self) -> None:
+        """End the loop and its tasks."""
+        if self._pid != os.getpid():  # a forked process inherits the exit handler, but no thread
+            return
+        with wakeup(_STOP_S) as closed:
+            self._on_closed = closed.set
+            self._call_soon(self.loop.stop)
+            closed.wait()
+
+    def _call_soon(self, callback: Callable[[], object]) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            self.loop.call_soon_threadsafe(callback)
+
+    def _run(self, loop: asyncio.AbstractEventLoop) -> None:
+        try:
+            loop.run_forever()
+            loop.run_until_complete(self._end())
+        finally:
+            loop.close()
+            self._on_closed()
+
+    async def _end(self) -> None:
+        # Callers have already received their errors. Silence asyncio's warnings about the async
+        # generators that end with the loop.
+        self.loop.set_exception_handler(lambda _loop, _context: None)
+        pending = asyncio.all_tasks() - {asyncio.current_task()}
+        for task in pending:
+            task.cancel()
+        await asyncio.gather(*pending, return_exceptions=True)
+
+
+@cache
+def loop_thread(_pid: int) -> LoopThread:
+    """Return the loop thread of the process with this id."""
+    thread = LoopThread()
+    atexit.register(thread.stop)
+    return thread
 
 
 class Wakeup(NamedTuple):
@@ -50,27 +140,15 @@ class ThreadCall(Generic[Value]):
         else:
             threading.Thread(None, self._run, "bitnexus-call", (function,), daemon=True).start()
 
-    def is_done(self) -> bool:
-        """Return True if the function has returned or raised an exception."""
-        return self._outcome is not None
-
-    def add_waiter(self, done: asyncio.Event) -> None:
-        """Set `done` when the function ends. Check `is_done` afterwards, because it may have."""
-        self._waiters[done] = asyncio.get_running_loop()
-
-    def remove_waiter(self, done: asyncio.Event) -> None:
-        """Undo `add_waiter`."""
-        self._waiters.pop(done, None)
-
     async def result(self) -> Value:
         """Return the function's result, or raise its exception."""
         done = asyncio.Event()
-        self.add_waiter(done)
+        self._waiters[done] = asyncio.get_running_loop()
         try:
             while self._outcome is None:
                 await done.wait()
         finally:
-            self.remove_waiter(done)
+            del self._waiters[done]
         if isinstance(self._outcome, BaseException):
             raise self._outcome
         return self._outcome[0]
@@ -83,26 +161,6 @@ class ThreadCall(Generic[Value]):
         for done, loop in self._waiters.copy().items():
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(done.set)
-
-
-async def to_thread(function: Callable[..., Value], *args: object) -> Value:
-    """Run a function as `asyncio.to_thread` does, also after the main thread has returned."""
-    call = partial(copy_context().run, function, *args)
-    try:
-        future = asyncio.get_running_loop().run_in_executor(None, call)
-    except RuntimeError as error:
-        if "shutdown" not in str(error):  # the executor may have queued the call
-            raise
-    else:
-        return await future
-    return await ThreadCall(call).result()
-
-
-def unpatched(module: str, name: str) -> Any:  # noqa: ANN401 - any attribute
-    """Return an attribute of a standard module, as it is without gevent's patches."""
-    if _is_gevent_active():
-        return import_module("gevent.monkey").get_original(module, name)
-    return getattr(import_module(module), name)
 
 
 def start_thread(create: Callable[[], Value], run: Callable[[Value], None]) -> Value:
@@ -196,27 +254,6 @@ def wakeup(timeout_s: float | None = None) -> Iterator[Wakeup]:
         yield Wakeup(watcher.send, lambda: event.wait(timeout_s))
     finally:
         watcher.stop()
-
-
-def wait_for_socket(descriptor: int, timeout_s: float, *, is_writing: bool) -> None:
-    """Block this thread or greenlet until a socket is readable, or writable if `is_writing`."""
-    module = import_module("gevent.select") if _is_gevent_active() else select
-    if hasattr(module, "poll"):  # on Unix, `select` rejects descriptors above 1023
-        poll = module.poll()
-        poll.register(descriptor, module.POLLIN | (module.POLLOUT if is_writing else 0))
-        poll.poll(timeout_s * 1000)
-    else:
-        module.select([descriptor], [descriptor] if is_writing else [], [], timeout_s)
-
-
-def is_before_fork() -> bool:
-    """Return True while uWSGI loads an application, from which it then forks its workers."""
-    uwsgi = sys.modules.get("uwsgi")
-    return (
-        uwsgi is not None
-        and hasattr(uwsgi, "mule_id")
-        and uwsgi.worker_id() == uwsgi.mule_id() == 0
-    )
 
 
 def _is_gevent_active() -> bool:

@@ -1,0 +1,135 @@
+"""Opens connections. It keeps no addresses, because a restore can move a name to another site.
+
+A lookup cannot be interrupted, so it gets its own thread. In a thread pool, the lookups of one
+hanging name would block the other nodes' names and the application's own work.
+"""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+
+from bitnexus.node.client.lazy_imports import ssl
+from bitnexus.node.client.policy.messages import ConnectError
+from bitnexus.node.client.policy.urls import origin_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Coroutine
+
+    from bitnexus.node.client.policy.failover import Attempt
+    from bitnexus.node.client.transport.http11 import Stream
+    from bitnexus.node.client.transport.trust import TrustStore
+
+Value = TypeVar("Value")
+
+MAX_IN_FLIGHT: Final = 100
+"""The limit on a client's concurrent reads, and the separate limit on its concurrent writes."""
+NEXT_ADDRESS_S: Final = 0.25
+"""The Happy Eyeballs delay before the next address of a host is tried (RFC 8305)."""
+SHARED_S: Final = 1.0
+"""Connections share an unanswered lookup for this long, which limits a hanging name's threads."""
+_NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+"""OpenSSL's error codes for a server that responds in plain HTTP instead of TLS."""
+
+
+class Driver(Protocol):
+    """Runs a call's attempts as tasks, which have the methods `done` and `result`."""
+
+    is_blocking: bool
+
+    def check_use(self) -> None:
+        """Raise UsageError if the caller cannot use this driver."""
+
+    def spawn(self, work: Coroutine[Any, Any, object]) -> Any:  # noqa: ANN401 - the driver's task
+        """Start a task."""
+
+    async def wait(self, tasks: Collection[Any], timeout_s: float) -> None:
+        """Return after the timeout, or earlier if a task is done."""
+
+    async def cancel(self, tasks: Collection[Any]) -> None:
+        """End tasks."""
+
+    async def acquire(self, timeout_s: float, *, is_read: bool) -> Callable[[], None] | None:
+        """Wait for one of MAX_IN_FLIGHT slots. Return its release, or None after the timeout."""
+
+    async def compute(self, function: Callable[..., Value], *args: object) -> Value:
+        """Run a function that may block, such as a signer."""
+
+    async def sleep(self, seconds: float) -> None:
+        """Suspend the calling task."""
+
+    async def connect(self, addresses: list[Any], host: str, tls: ssl.SSLContext | None) -> Stream:
+        """Connect the calling task to the first address that accepts. Raises OSError."""
+
+    async def close(self) -> None:
+        """Close the streams that are in use."""
+
+
+class _Lookup:
+    """Resolves a name in a new thread of the operating system, also under gevent."""
+
+    def __init__(self, host: str, port: int) -> None:
+        self.began = monotonic()
+        self.answer: list[Any] | ConnectError | None = None
+        try:
+            unpatched("_thread", "start_new_thread")(self._run, (host, port))
+        except RuntimeError:  # the interpreter is shutting down
+            self._run(host, port)
+
+    def _run(self, host: str, port: int) -> None:
+        try:
+            kind = import_module("socket").SOCK_STREAM
+            self.answer = unpatched("socket", "getaddrinfo")(host, port, type=kind)
+        except (OSError, ValueError) as error:
+            self.answer = ConnectError(str(error))
+
+
+class Connector:
+    """Opens the connections of one client."""
+
+    def __init__(self, driver: Driver, tls: TrustStore | None) -> None:
+        self._driver = driver
+        self._tls = tls
+        self._lookups: dict[str, _Lookup] = {}
+
+    async def connect(self, attempt: Attempt) -> Stream:
+        """Open a stream to an attempt's URL. Raises ConnectError."""
+        origin, attempt.awaited = origin_of(attempt.url), "a DNS answer"
+        addresses, attempt.awaited = await self._resolve(attempt.url), "a connection"
+        tls = self._tls.context if self._tls and origin.scheme == "https" else None
+        try:
+            return await self._driver.connect(addresses, origin.host, tls)
+        except OSError as error:
+            if self._driver.is_blocking and error.errno is None:  # a signal handler has raised it
+                raise
+            if self._tls is not None and isinstance(error, ssl.SSLCertVerificationError):
+                self._tls.reload()
+            if any(word in str(error) for word in _NO_TLS):
+                raise ConnectError(
+                    f"{error}; the node may not use TLS: try an http:// URL"
+                ) from error
+            raise ConnectError(str(error)) from error
+
+    async def _resolve(self, url: str) -> list[Any]:
+        import socket
+
+        _, host, port, *_ = origin_of(url)
+        if host.replace(".", "").isdigit():
+            return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port))]
+        lookup = self._lookups.get(url)
+        if lookup is None or lookup.answer is not None or monotonic() > lookup.began + SHARED_S:
+            lookup = self._lookups[url] = _Lookup(host, port)
+        # Polling needs no lock and no wake-up, which a signal or a fork could leave broken.
+        while lookup.answer is None:
+            await self._driver.sleep(min(0.02, 0.0005 + (monotonic() - lookup.began) / 8))
+        if isinstance(lookup.answer, ConnectError):
+            raise ConnectError(*lookup.answer.args)
+        return lookup.answer
+
+
+def unpatched(module: str, name: str) -> Any:  # noqa: ANN401 - any attribute
+    """Return an attribute of a standard module, as it is without gevent's patches."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey.get_original(module, name) if monkey else getattr(import_module(module), name)

@@ -1,0 +1,224 @@
+"""HTTP/1.1 on one connection, and a pool of idle connections.
+
+A response may come through a reverse proxy, so its body may have a Content-Length, be chunked, or
+end with the connection (RFC 9112 §6). A general HTTP library costs more than a whole call.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from math import inf
+from time import monotonic
+from typing import TYPE_CHECKING, Final, Protocol
+
+from bitnexus.node.client.policy.messages import ReadError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from bitnexus.node.client.policy.failover import Attempt
+
+    Connect = Callable[[Attempt], Awaitable["Stream"]]
+    """Opens a stream to an attempt's URL. Raises ConnectError."""
+
+READ_BYTES: Final = 1 << 16
+_MAX_HEAD_BYTES: Final = 1 << 16
+_KEEP_ALIVE_S: Final = 60.0
+"""The idle timeout. It is shorter than the server's, so that no request races with a close."""
+_PROGRESS_BYTES: Final = 1 << 10
+"""A slower trickle of a response does not count as progress."""
+_NO_BODY: Final = frozenset({204, 304})
+_FIRST_FINAL_STATUS: Final = 200
+_TLS_ALERT: Final = b"\x15\x03"
+"""The first bytes that a TLS server sends in response to a plain HTTP request."""
+_CHUNK_SIZE: Final = re.compile(r"\s*([0-9a-fA-F]{1,15})\s*(?:;|$)")
+_LENGTH: Final = re.compile(r"[0-9]{1,18}")
+_STATUS: Final = re.compile(r"HTTP/1\.([0-9]) ([0-9]{3})")
+
+
+class Stream(Protocol):
+    """The bytes of one connection. A signal handler's exception passes through all methods."""
+
+    def write(self, data: bytes, /) -> None:
+        """Start to send. Do not wait, because a server may reject a request without reading it."""
+
+    async def read(self) -> bytes:
+        """Return the next bytes, or b"" at the end. Raises ReadError."""
+
+    async def is_quiet(self) -> bool:
+        """Return True if the connection is open and has no unread bytes."""
+
+    def close(self) -> None:
+        """Close the connection immediately."""
+
+
+class Connection:
+    """One HTTP connection to `url`. Its methods raise ReadError."""
+
+    def __init__(self, url: str, stream: Stream) -> None:
+        self.url = url
+        self.stream = stream
+        self.used_at = inf
+        """The time of the latest request, or of the return to the pool."""
+        self._buffer = b""
+        self._left_bytes: float = 0
+        """The unread size of the body or of its current chunk."""
+        self._is_chunked = False
+        self._may_stay = False
+
+    async def send(self, request: bytes) -> tuple[int, dict[str, str]]:
+        """Send a request, and return the status and the headers of its response."""
+        self.used_at = monotonic()
+        self.stream.write(request)
+        while True:
+            status_line, *lines = (await self._read_until(b"\r\n\r\n")).split("\r\n")
+            minor_version, status = _parse_status(status_line)
+            if status >= _FIRST_FINAL_STATUS:
+                break
+        headers = dict(map(_parse_field, lines))
+        if len(headers) < len(lines) and "x-request-id" in headers:  # the node's id comes first
+            headers["x-request-id"] = dict(map(_parse_field, reversed(lines)))["x-request-id"]
+        options = headers.get("connection", "").lower()
+        self._may_stay = "close" not in options and (minor_version > 0 or "keep-alive" in options)
+        if status in _NO_BODY:
+            pass
+        elif "chunked" in headers.get("transfer-encoding", "").lower():
+            self._is_chunked = True
+        elif (length := headers.get("content-length")) is None:
+            self._left_bytes, self._may_stay = inf, False
+        elif _LENGTH.fullmatch(length):
+            self._left_bytes = int(length)
+        else:
+            raise ReadError("the response has an invalid Content-Length")
+        return status, headers
+
+    async def read_body(self, attempt: Attempt) -> bytes:
+        """Return the whole body, and record its progress in `attempt`."""
+        if not self._is_chunked and self._left_bytes == len(self._buffer):  # the usual case
+            body, self._buffer, self._left_bytes = self._buffer, b"", 0
+            return body
+        parts, new_bytes = [], 0
+        while part := await self.read_part():
+            parts.append(part)
+            if (new_bytes := new_bytes + len(part)) >= _PROGRESS_BYTES:
+                attempt.heard_at, new_bytes = monotonic(), 0
+        return b"".join(parts)
+
+    async def read_part(self) -> bytes:
+        """Return the next part of the body, or b"" at its end."""
+        if self._is_chunked and not self._left_bytes:
+            await self._begin_chunk()
+        if not self._left_bytes:
+            return b""
+        data = self._buffer or await self.stream.read()
+        if not data and self._left_bytes != inf:
+            raise self._cut_short()
+        size_bytes = int(min(self._left_bytes, len(data)))
+        self._buffer, self._left_bytes = data[size_bytes:], self._left_bytes - size_bytes
+        return data[:size_bytes]
+
+    def is_reusable(self) -> bool:
+        """Return False if the next response could be confused with the rest of this response."""
+        return self._may_stay and not (self._buffer or self._left_bytes or self._is_chunked)
+
+    async def _begin_chunk(self) -> None:
+        line = (await self._read_until(b"\n")).strip() or await self._read_until(b"\n")
+        if not (found := _CHUNK_SIZE.match(line)):
+            raise ReadError("the response has an invalid chunk")
+        self._left_bytes = int(found[1], 16)
+        if not self._left_bytes:
+            self._is_chunked = False
+            try:
+                while (await self._read_until(b"\n")).strip():
+                    pass
+            except ReadError:  # the body is complete without its trailers
+                self._may_stay = False
+
+    async def _read_until(self, separator: bytes) -> str:
+        """Consume the next separator, and return the text before it."""
+        while (end := self._buffer.find(separator, 0, _MAX_HEAD_BYTES)) < 0:
+            if len(self._buffer) >= _MAX_HEAD_BYTES:
+                raise ReadError(f"the response has a header of more than {_MAX_HEAD_BYTES} bytes")
+            if self._buffer.startswith(_TLS_ALERT):
+                raise ReadError("the node uses TLS: use an https:// URL")
+            if not (received := await self.stream.read()):
+                raise self._cut_short()
+            self._buffer += received
+        text, self._buffer = self._buffer[:end], self._buffer[end + len(separator) :]
+        return text.decode("latin-1")
+
+    def _cut_short(self) -> ReadError:
+        return ReadError("the connection closed before the response was complete")
+
+
+class Pool:
+    """The idle connections of a client. `list.pop` is atomic, so threads need no lock."""
+
+    def __init__(self, connect: Connect) -> None:
+        self.is_closed = False
+        self._connect = connect
+        self._idle: dict[str, list[Connection]] = {}
+
+    async def acquire(self, attempt: Attempt) -> Connection:
+        """Return the most recently used connection that is still open, or a new connection."""
+        while connection := self._pop(attempt.url):
+            is_fit = False
+            try:
+                is_recent = connection.used_at > monotonic() - _KEEP_ALIVE_S
+                is_fit = is_recent and await connection.stream.is_quiet()
+            finally:  # the caller may be cancelled meanwhile
+                if not is_fit:
+                    connection.stream.close()
+            if is_fit:
+                return connection
+        return Connection(attempt.url, await self._connect(attempt))
+
+    def release(self, connection: Connection) -> None:
+        """Take back a connection after a complete and expected response."""
+        if not connection.is_reusable():
+            connection.stream.close()
+            return
+        connection.used_at = monotonic()
+        self._idle.setdefault(connection.url, []).append(connection)
+        if self.is_closed:  # checked last, because another thread can close the client
+            self.close()
+
+    def discard(self, connection: Connection) -> None:
+        """Close a connection after any failure or interruption."""
+        connection.stream.close()
+        self.close_idle(connection.url, connection.used_at)
+
+    def close_idle(self, url: str, before: float = inf) -> None:
+        """Close the connections that were last used before a time. A gateway may have lost them."""
+        for connection in reversed(list(iter(lambda: self._pop(url), None))):
+            if connection.used_at <= before:
+                connection.stream.close()
+            else:
+                self._idle[url].append(connection)
+
+    def close(self) -> None:
+        """Close the idle connections, and each other connection after its use."""
+        self.is_closed = True
+        for url in list(self._idle):
+            self.close_idle(url)
+
+    def _pop(self, url: str) -> Connection | None:
+        try:
+            return self._idle[url].pop()
+        except LookupError:
+            return None
+
+
+@lru_cache(maxsize=16)
+def _parse_status(line: str) -> tuple[int, int]:
+    """Return the minor version and the code in a status line."""
+    if not (found := _STATUS.match(line)):
+        raise ReadError(f"the response is not HTTP/1.1: {line[:40]!r}")
+    return int(found[1]), int(found[2])
+
+
+@lru_cache(maxsize=64)
+def _parse_field(line: str) -> tuple[str, str]:
+    name, _, value = line.partition(":")
+    return name.strip().lower(), value.strip()
