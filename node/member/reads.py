@@ -94,13 +94,15 @@ class ReadBarriers:
         behind = self._behind.get(number)
         return None if behind is None else behind.read_index
 
-    def next_token(self, now_us: int) -> int | None:
+    def next_token(self, now_us: int, *, is_leader: bool = False) -> int | None:
         """Return the token for a new ReadIndex request, or None if no request is due.
 
         A few requests may overlap, so that a read rarely waits for an earlier one. Under load, new
-        reads wait for a result or a timeout, and the next request then covers all of them.
+        reads wait for a result or a timeout, and the next request then covers all of them. A
+        leader's Raft queues requests itself, so that the pump that ends a round starts the next.
         """
-        if now_us < self.due_us and (not self._waiting or self.is_saturated):
+        may_ask = self._waiting and (is_leader or not self.is_saturated)
+        if not may_ask and (not self._asked or now_us < self.due_us):
             return None
         self._token += 1
         for number, on_applied in self._waiting.items():

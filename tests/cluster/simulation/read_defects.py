@@ -78,9 +78,9 @@ def takes_request_for_echo(right):
 
 
 def joins_request_in_flight(right):
-    def next_token(self, now_us):
-        if not self._asked or now_us >= self.due_us:
-            return right(self, now_us)
+    def next_token(self, now_us, *, is_leader):
+        if is_leader or not self._asked or now_us >= self.due_us:
+            return right(self, now_us, is_leader=is_leader)
         newest = next(reversed(self._asked.values()))
         for number, on_applied in self._waiting.items():
             self._asked[number] = newest._replace(on_applied=on_applied)

@@ -44,14 +44,19 @@ def test_concurrent_reads_share_a_round(network):
 
 def test_a_leader_starts_the_next_round_when_it_confirms_a_read(network, leader):
     first, second = [], []
-    leader.read(first.append)
-    for _ in range(2):  # the heartbeats, and then their responses
+    for _ in range(MAX_READ_ROUNDS):
+        leader.read(first.append)
         network._pump_all()
-        while network._deliver():
-            pass
+    while network._deliver():
+        pass
+    for follower in network.followers():
+        for _, _, reply in follower.pump().envelopes:
+            leader.receive(follower.raft.member, reply)
+    assert leader.must_queue_reads
     leader.read(second.append)
     envelopes = leader.pump().envelopes
-    assert (len(first), second) == (1, []), "a round confirms no read that began after it"
+    assert MAX_READ_ROUNDS == len(first)
+    assert [] == second, "a round confirms no read that began after it"
     assert [Heartbeat] == [type(envelope.message) for envelope in envelopes]
 
 
