@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from fractions import Fraction
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -12,6 +11,7 @@ from bitnexus.node.books.booking_dates import EntryKey
 from bitnexus.node.books.statements import moment_before
 from bitnexus.node.proofs.make import DatedPeriod
 from bitnexus.node.proofs.period_note import Cursor, DatedEntry, PeriodPage
+from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.protocol.input.times import parse_moment
 from bitnexus.storage.dates.index import LAST_DAY
 from bitnexus.storage.index.recent import Place
@@ -54,8 +54,8 @@ async def read_period(
 
     def units(one: Account | Entry | None) -> tuple[int, int]:
         assert one is not None, "the account exists at this block"
-        scale = 10**newest.decimals
-        return int(Fraction(one.balance) * scale), int(Fraction(one.held) * scale)
+        decimals = newest.decimals
+        return int(one.balance.scaleb(decimals, EXACT)), int(one.held.scaleb(decimals, EXACT))
 
     async def collect(entry: Entry, *_: object) -> None:
         if entry.transfer is not None:

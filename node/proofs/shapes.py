@@ -35,7 +35,7 @@ MAX_PAGE_ENTRIES: Final = 1_000
 CURSOR_PATTERN: Final = r"^[0-9]{4}-[0-9]{2}-[0-9]{2}\.[0-9]{1,18}\.[0-9]{1,9}(?!\n)$"
 DAY_PATTERN: Final = "^[0-9]{4}-[0-9]{2}-[0-9]{2}$"
 
-Hex = Annotated[str, Meta(pattern="^([0-9a-f]{2})*$", description="Bytes in hex")]
+Hex = Annotated[str, Meta(pattern="^(?:[0-9a-f][0-9a-f])*$", description="Bytes in hex")]
 Size = Annotated[
     int, Meta(ge=1, description="The number of blocks that the head covers, starting at block 0")
 ]
