@@ -211,8 +211,8 @@ class TransferImport(TableImport):
             self._copy, _ = await last_copy(self.staging, partial(self._recorded, ledger))
         imported = Imported(self._mark)
         await imported.find_rows(ledger, lambda: self._rows(self._copy))
-        if self._statement_of is not None:
-            day, source = min(self._days, default=None), self._wanted.opening_from
+        day, source = min(self._days, default=None), self._wanted.opening_from
+        if self._statement_of is not None and (source or self._table.periods):
             with suppress(NotFoundError):
                 await imported.find_openings(
                     ledger, self._statement_of, day, source, self._table.periods
@@ -298,7 +298,8 @@ class TransferImport(TableImport):
             detail = "the amount is negative. For a bank statement, pass `--account NAME`"
             return Fault(record.row, detail)
         try:
-            encode_transfer(row.transfer(NO_CURRENCY))
+            # With a key, the postings would be validated twice.
+            encode_transfer(msgspec.structs.replace(row.transfer(NO_CURRENCY), key=None))
             if identifier := self._ids.read(record):
                 staged.payload["id"] = identifier
         except (CellError, InvalidTransactionError) as error:

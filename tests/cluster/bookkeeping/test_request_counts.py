@@ -10,7 +10,9 @@ import pytest
 from bitnexus import LedgerClient, NotFoundError
 from bitnexus.cluster.bookkeeping.imports import transfer_lookup, transfers
 from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue, get_transfers
+from bitnexus.cluster.cli.accounts import import_undo
 from bitnexus.cluster.errors import ExitCode
+from bitnexus.node.runtime import write_budget
 from tests.node.books_stage import served_books
 from tests.node.books_thread import Served
 from tests.support.loop_thread import LoopThread
@@ -80,6 +82,31 @@ def test_a_statement_is_imported_undone_and_imported_again(served, load, prefix,
         assert f"\n{ROWS} reversed" in load(statement(3), f"{options} --undo --yes").stdout
     with cheaply(served):
         assert f"{ROWS} recorded" in load(statement(3), options).stdout
+
+
+def test_a_batch_of_reversals_that_is_too_large_is_split(served, load, prefix, monkeypatch):
+    options = f"--account {prefix}a --counter-account {prefix}b --open-accounts --unsigned credit"
+    load(statement(1), options)
+    monkeypatch.setattr(write_budget, "MAX_BYTES", 100_000)
+    index = served.books.node.applied_index
+    assert f"\n{ROWS} reversed" in load(statement(1), f"{options} --undo --yes").stdout
+    assert 1 < served.books.node.applied_index - index < FEW_BLOCKS
+
+
+def test_a_decline_in_a_batch_stops_the_undo_and_counts_the_reversals(
+    command, load, prefix, monkeypatch
+):
+    command(f"account open {prefix}bank --currency EUR --floor none")
+    lines = payroll(f"{prefix}bank", prefix, 1)[:4]
+    load(lines, "--open-accounts --floor 0")
+    command(f"transfer {prefix}2 {prefix}bank 1 EUR")
+    with monkeypatch.context() as patch:  # as if the money had left after the preview
+        patch.setattr(import_undo, "schedule", lambda targets, _: (targets[::-1], []))
+        error = load(lines, "--undo --yes", ExitCode.DECLINED).stderr
+    assert f"insufficient funds (2.25 available in account '{prefix}2')" in error
+    assert "2 reversed; run the command again to resume" in error
+    command(f"transfer {prefix}bank {prefix}2 1 EUR")
+    assert "\n1 reversed" in load(lines, "--undo --yes").stdout
 
 
 def test_a_list_opens_and_pays_many_wallets(served, command, load, prefix):
