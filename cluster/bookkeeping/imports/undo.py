@@ -157,7 +157,7 @@ def schedule(
         for target in current:
             names = {one.account for one in target.transfer.postings if one.account in headroom}
             changes = {name: target.change(name) for name in names}
-            if any(amount > max(0, headroom[name]) for name, amount in changes.items()):
+            if any(amount > 0 and amount > headroom[name] for name, amount in changes.items()):
                 pending.append(target)
                 continue
             ordered.append(target)
