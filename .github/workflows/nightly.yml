@@ -16,6 +16,7 @@ jobs:
         job: # a test compares this list with tools/release_plan.py
           - new-seeds
           - soak
+          - costs
           - chaos
           - disasters
           - disk-faults

@@ -1,4 +1,4 @@
-"""Measures how reads, reports, proofs and recoveries slow down with a ledger's age.
+"""Measures the starts, recoveries and disk use of a large ledger. `costs.py` times its reads.
 
 Each job runs directly after a restart, on ledgers of several sizes from `old_ledger.py`.
 
@@ -61,7 +61,7 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     add("--payments", type=int, nargs="+", default=[100_000, 1_000_000], help="the ledgers' sizes")
     add("--variant", choices=VARIANTS, default="quiet", help="the kind of history")
-    add("--only", nargs="+", default=["*"], metavar="PATTERN", help="jobs, such as 'page/*'")
+    add("--only", nargs="+", default=["*"], metavar="PATTERN", help="jobs, such as 'takeover/*'")
     add("--keep", type=Path, metavar="DIRECTORY", help="keep and reuse the ledgers here")
     add("--baseline", metavar="PYTHON", help="the interpreter of another release, from 0.4 on")
     add("--cold", action="store_true", help="start each job without its files in the page cache")

@@ -23,10 +23,9 @@ from bitnexus.cluster.bench.stage import get, parse_metrics, post
 from bitnexus.cluster.local.postgres import EmbeddedPostgres
 from bitnexus.cluster.local.process import last_lines
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config
-from bitnexus.node.protocol.input.identifiers import id_to_uuid
 from bitnexus.storage.postgres.checkpoint import prepare
 from tools.bench.aging_cost import settle
-from tools.bench.old_ledger import FEES, RARE, SUMMARY_FILE, USER, OldLedger
+from tools.bench.old_ledger import SUMMARY_FILE, OldLedger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -96,16 +95,13 @@ class Subject:
 
     @cached_property
     def data_dir(self) -> Path:
-        """A node with complete indexes. Its ledger also has a group and a record with a key."""
+        """A node with complete indexes."""
         path = self.kept / "node1"
         if not path.exists():
             self.kept.mkdir(exist_ok=True)
             self.copy(self.source / "node1").rename(path)
         with self.running(path) as node:
             node.wait_for(DATE_INDEX_METRIC, self.ledger.last_index)
-            group = [{"transfer": {"id": f"group-{n}", **PAYMENT}} for n in range(2)]
-            node.post("operations", {"atomic": True, "operations": group})
-            node.post("transactions", {"user_id": USER, "kind": "note", "payload": {}, "key": "k"})
             time.sleep(_SAVE_S)
         return path
 
@@ -116,30 +112,14 @@ class Subject:
         self.run("backup", "--data-dir", self.data_dir, "--repository", path)
         return path
 
-    def fill_in(self, template: str) -> str:
-        """Replace the placeholders in a request or a command."""
-        first, last = self.ledger.first_day, self.ledger.last_day
-        return template.format(
-            fees=FEES,
-            rare=RARE,
-            user=USER,
-            first=first,
-            last=last,
-            month=f"from={first}&to={last}&timeout_ms=60000",
-            month_end=f"at={last}&timeout_ms=60000",
-            block=self.ledger.last_index * 9 // 10,
-            payment=id_to_uuid("rare-10"),
-            record=id_to_uuid("review-10"),
-        )
-
     def copy(self, data_dir: Path, *omitted: str) -> Path:
         """Copy a node's data directory for one job."""
         ignore = shutil.ignore_patterns(*omitted)
         return shutil.copytree(data_dir, self.scratch / "copy", ignore=ignore)
 
-    def run(self, command: str, *arguments: object) -> int:
-        """Run a `bitnexus` command. Return the size of its output and its file `out`."""
-        words = [*shlex.split(self.fill_in(command)), *map(str, arguments)]
+    def run(self, command: str, *arguments: object) -> None:
+        """Run a `bitnexus` command."""
+        words = [*shlex.split(command), *map(str, arguments)]
         done = subprocess.run(
             [self.python, "-P", "-m", "bitnexus.cluster", *words],
             cwd=self.scratch,
@@ -150,7 +130,6 @@ class Subject:
         if done.returncode:
             detail = " ".join((done.stderr or done.stdout).decode().split())[-300:]
             raise BenchError(f"`{words[0]}` exited with code {done.returncode}: {detail}")
-        return len(done.stdout) + sum(file.stat().st_size for file in self.scratch.glob("out"))
 
     @contextmanager
     def running(self, data_dir: Path, **settings: object) -> Iterator[RunningNode]:

@@ -1,37 +1,18 @@
-"""The benchmark of an old ledger: its chains, its coverage of the routes, and a real run."""
+"""The benchmark of an old ledger: its chains, and a real run."""
 
 import re
 import sys
 from collections import Counter
 from contextlib import closing
-from urllib.parse import urljoin, urlsplit
 
 import pytest
 
-from bitnexus.node.api.routes import ROUTES
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.postgres.decision_rows import DECISION_COLUMNS, decision_rows
 from tests.programs import require_program
 from tools.bench import old_ledger
 from tools.bench.aging import main
-from tools.bench.aging_jobs import QUERY_FILES, REQUESTS, all_jobs
-from tools.bench.aging_node import LEDGER_PATH
-from tools.check import ROOT
-
-
-def test_every_read_route_has_a_job():
-    """The event stream has its own function, and files and tokens are served from memory."""
-    requests = ["events", "/web/file", "/api/v1/tokens", *" ".join(REQUESTS.values()).split()]
-    paths = "\n".join(urlsplit(urljoin(LEDGER_PATH, one)).path for one in requests)
-    patterns = [re.sub(r"{\w+}", "[^/\n]+", one.path) for one in ROUTES if one.method == "GET"]
-    assert [] == [one for one in patterns if not re.search(f"(?m)^{one}$", paths)]
-
-
-def test_every_query_of_the_manual_has_a_job():
-    text = "".join((ROOT / "docs" / one).read_text() for one in QUERY_FILES)
-    jobs = [name for name in all_jobs() if name.startswith("sql/")]
-    assert len(re.findall(r"(?ms)^(?:SELECT|WITH) .*?;$", text)) == len(jobs)
-    assert {"sql/trial-balance", "sql/open-holds"} < set(jobs)
+from tools.bench.aging_jobs import all_jobs
 
 
 def test_the_reported_month_is_the_same_at_every_size_and_in_every_variant(tmp_path, monkeypatch):
