@@ -279,6 +279,13 @@ class Authorizer:
         )
 
 
+def allows_any_transfer(node: Node, client: ApiClient) -> bool:
+    """Return True if `Authorizer.check` would allow every single transfer and hold of a client."""
+    is_limited = client.users is not None or client.booking_days is not None
+    may_pay = client.rights >= _PAY or client.rights >= _TRANSFER
+    return may_pay and not is_limited and node.chain_format >= PAYMENTS_FORMAT
+
+
 def _needed_rights(operation: Operation) -> Iterator[_Need]:
     """Yield what each part of an operation needs. A client must meet all of these needs."""
     terms = operation.terms

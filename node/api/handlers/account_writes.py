@@ -13,7 +13,11 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from bitnexus.consensus.transaction import transaction_id
-from bitnexus.node.api.access.account_rights import SMALL_ORIGINAL_BYTES, Authorizer
+from bitnexus.node.api.access.account_rights import (
+    SMALL_ORIGINAL_BYTES,
+    Authorizer,
+    allows_any_transfer,
+)
 from bitnexus.node.api.decoding.fast_decoder import decode_fast
 from bitnexus.node.api.decoding.idempotency_key import apply_key, check_reuse, claim_of, read_key
 from bitnexus.node.api.decoding.operation_decoder import read_batch, read_operation, read_operations
@@ -124,6 +128,8 @@ def _admit(kind: str, node: Node, requests: Requests) -> list[Requested | None]:
             members[place] = None if member.signatures else member
         except ProblemError:
             members[place] = None
+    if kind == "transfer" and allows_any_transfer(node, requests[0].client):
+        return members
     authorizer, valid = Authorizer(node, requests[0].client), list(filter(None, members))
     checked = authorizer.representatives(valid)
     if len(checked) < len(valid) and _is_allowed(authorizer, checked[0]):

@@ -1,16 +1,19 @@
 """The first of many transfers is authorized for the others only if their verdicts must be equal."""
 
 import json
+from itertools import product
 from types import SimpleNamespace
 
 import pytest
 
 from bitnexus.consensus.accounts.fast_path import count_simple
 from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS
+from bitnexus.node.api.access.account_rights import Authorizer, allows_any_transfer
 from bitnexus.node.api.decoding.operation_decoder import read_operation
 from bitnexus.node.api.handlers.account_writes import payment_batching
 from bitnexus.node.api.messages.request import ApiRequest
 from bitnexus.node.keys.access import ApiClient, Users
+from bitnexus.node.protocol.problem_kinds import ProblemError
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.runtime.write_budget import ACCOUNT_BYTES, MAX_BYTES
 
@@ -41,6 +44,20 @@ def test_a_later_transfer_is_checked(client, last):
 
 def test_a_client_without_the_right_is_not_admitted():
     assert [False] * 3 == admitted(ApiClient("manager", frozenset({Right.MANAGE})), {})
+
+
+@pytest.mark.parametrize("chain_format", [2, 3, 4])
+def test_the_check_is_skipped_only_for_a_client_that_passes_it_with_any_transfer(chain_format):
+    node = SimpleNamespace(chain_format=chain_format, next_timestamp_us=0)
+    hardest = PAYMENT | {"date": "2024-02-29", "valid_until": "2030-01-01T00:00:00Z", "hold_s": 1}
+    member = read_operation(json.dumps(hardest).encode(), "transfer")
+    for right, users, days in product(Right, [None, Users(frozenset("c"), ())], [None, 1]):
+        client = ApiClient("client", frozenset({right}), users, booking_days=days)
+        try:
+            is_allowed = Authorizer(node, client).check(member)
+        except ProblemError:
+            is_allowed = False
+        assert is_allowed == allows_any_transfer(node, client), client
 
 
 def test_a_transfer_that_could_exhaust_the_budget_of_a_batch_is_not_simple():
