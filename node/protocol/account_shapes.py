@@ -83,6 +83,12 @@ class OperationResults(Shape, frozen=True, kw_only=True):
     dry_run: Annotated[bool, Meta(description="True if nothing was recorded")]
 
 
+class DeclinedGroup(Problem, frozen=True, kw_only=True, omit_defaults=True):
+    """A problem. For a declined group, it describes the cause and has each member's result."""
+
+    results: list[Annotated[Any, _LISTED]] = []  # noqa: RUF012 - msgspec copies it
+
+
 class BalancePoint(Shape, frozen=True, kw_only=True):
     """One entry's change of the balance, and the resulting balance."""
 

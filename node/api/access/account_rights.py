@@ -164,7 +164,7 @@ class Authorizer:
             except InvalidTransactionError as error:
                 raise fault_error(ProblemKind.TOO_LARGE, f"$.{error.field}", error.detail) from None
             except (ProblemError, ChainFormatError) as error:
-                budget.step_left_bytes -= _REJECTION_BYTES + len(member.raw)
+                budget.step_left_bytes -= _REJECTION_BYTES + max(len(each.raw) for each in item)
                 problem = error_problem(error)
             problems += [problem] * len(item)
             if stops and problem:

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from msgspec.structs import replace
 
+from bitnexus.consensus.accounts.results import DeclineReason
+from bitnexus.consensus.decisions import EFFECTIVE, decode_stored
 from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.api.access.account_rights import (
     SMALL_ORIGINAL_BYTES,
@@ -26,8 +28,13 @@ from bitnexus.node.api.handlers.reads import read_id, slot
 from bitnexus.node.api.handlers.submit import refused_batch
 from bitnexus.node.api.handlers.write_path import WriteCall, read_after
 from bitnexus.node.api.messages.fast_responses import posted_bodies
-from bitnexus.node.api.messages.problems import error_reply, problem_reply, refusal_problem
-from bitnexus.node.api.messages.reply import Reply
+from bitnexus.node.api.messages.problems import (
+    error_problem,
+    error_reply,
+    problem_reply,
+    refusal_problem,
+)
+from bitnexus.node.api.messages.reply import PROBLEM_JSON, Reply
 from bitnexus.node.books.account_views import Recorded, decline_error, lock_view, transfer_view
 from bitnexus.node.books.conflicts import ConflictExplainer
 from bitnexus.node.protocol.account_shapes import FailedTransfer
@@ -53,6 +60,7 @@ if TYPE_CHECKING:
 
 _OK: Final = 200
 _CREATED: Final = 201
+_NO_CAUSE: Final = frozenset({*EFFECTIVE, DeclineReason.GROUP_DECLINED.value})
 _PAYMENT_KINDS: Final = frozenset({"transfer", *FOLLOW_UP_SHAPES})
 
 
@@ -106,7 +114,15 @@ async def record_operations(api: ApiContext, request: ApiRequest) -> Reply:
         async with slot(api.scans, request, request.query.integer("timeout_ms")):
             results = await call.dry_run(members, is_group=read.is_atomic)
     elif read.is_atomic:
-        results = await call.render(members, await call.record(members, is_group=True))
+        scope = request.client.users
+        outcomes = await call.record(members, is_group=True)
+        results = await call.render(members, outcomes)
+        for outcome in cast("list[Decided]", outcomes):
+            if decode_stored(outcome.decision).verdict not in _NO_CAUSE:
+                cause = Recorded.of(outcome).decision
+                problem = error_problem(await explain_decline(api.node, cause, scope))
+                reply = _list_reply(members, results, b"," + encode_exact(problem)[1:-1])
+                return Reply(problem.status, reply.body, PROBLEM_JSON)
     else:
         results = await call.record_each(members)
     request.trace.has_denied_item = any(

@@ -179,9 +179,10 @@ ACCOUNT_CALLS = [
     ("POST", "transfers/batch", "transfers/batch", {"transfers": [HOLD, TOO_MUCH]}, 200),
     *(
         ("POST", "operations", "operations", {"operations": OPERATIONS, **options}, 200)
-        for options in ({"dry_run": True}, {"atomic": True}, {})
+        for options in ({"dry_run": True}, {})
     ),
     ("POST", "operations", "operations", {"operations": [{}]}, 422),
+    ("POST", "operations", "operations", {"operations": OPERATIONS, "atomic": True}, 409),
     ("GET", "transfers", "transfers?reference=order-1", None, 200),
     ("GET", "transfers/{id}", "transfers/{posted}", None, 200),
     ("GET", "transfers/{id}", "transfers/{captured}", None, 200),
