@@ -141,7 +141,7 @@ class MemoryLedger(Ledger):
         return self._thread.call(work)
 
     def _discard(self, values: object) -> None:
-        self._thread.close_soon(values)
+        """Do nothing, because the loop closes its async generators when they are collected."""
 
     def _wrap(self, client: AsyncMemoryLedger) -> None:
         self._client, self._make = client, _refuse_fork

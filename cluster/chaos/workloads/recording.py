@@ -11,7 +11,7 @@ from bitnexus.cluster.chaos.clients.evidence import page_fields, place_of
 from bitnexus.cluster.chaos.history import Consistency, Outcome, Read, ReceiptRead, Write, digest
 from bitnexus.cluster.chaos.workloads.workloads import transfer_of
 from bitnexus.cluster.checker.bank_decoding import ACCEPTED
-from bitnexus.node.client.blocking import Ledger
+from bitnexus.node.client.blocking import BlockingClient, Ledger
 from bitnexus.node.client.calls.arguments import as_uuid
 from bitnexus.node.client.calls.records import canonical_bytes, with_id
 from bitnexus.node.client.errors import (
@@ -204,14 +204,18 @@ class RecordingClient(LedgerClient):
         )
 
 
+class BlockingRecordingClient(RecordingClient, BlockingClient):
+    """The client of a `RecordingLedger`."""
+
+
 class RecordingLedger(Ledger):
     """A blocking `Ledger` that records its calls, for Flask, Django and other synchronous code."""
 
     def __init__(self, urls: Sequence[str], make: Callable[[], LedgerClient]) -> None:
-        """Create a blocking client. `make` creates the underlying `RecordingClient`."""
+        """Create a blocking client. `make` creates its `BlockingRecordingClient`."""
         super().__init__(urls)
         self._make = partial(make)
-        self._client = make()
+        self._adopt(make())
 
 
 def _outcome_of(outcome: Receipt | BaseException | None) -> Outcome:

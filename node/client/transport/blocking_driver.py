@@ -110,13 +110,7 @@ class _SocketStream:
                     raise ReadError(str(error)) from error
 
     async def is_quiet(self) -> bool:
-        try:
-            self._socket.recv(1)
-        except OSError as error:
-            if error.errno is None:  # a signal handler has raised it
-                raise
-            return isinstance(error, self._retried or BlockingIOError) and not self._unsent
-        return False
+        return not self._unsent and not _poll({self._descriptor: _READ}, 0)
 
     def close(self) -> None:
         self._socket.close()
