@@ -39,7 +39,7 @@ class ReadPage(msgspec.Struct, tag=True):
 
 
 class ReadHolds(msgspec.Struct, tag=True):
-    """Return `DateIndex.hold_places`, or None if the account is not indexed at this version."""
+    """Return `DateIndex.hold_places`, or None if the account has a later version."""
 
     index: int
     account: tuple[str, int]
@@ -89,8 +89,8 @@ class ReadOverriddenLock(msgspec.Struct, tag=True):
     last: int
 
 
-AccountRead = ReadPage | ReadHolds | ReadMarks | ReadOverriddenLock
-Read = ReadTotals | ReadDeclines | ReadReversed | ReadIncoming | AccountRead
+AccountRead = ReadPage | ReadMarks | ReadOverriddenLock
+Read = ReadTotals | ReadDeclines | ReadReversed | ReadHolds | ReadIncoming | AccountRead
 
 
 class Response(msgspec.Struct):

@@ -28,6 +28,9 @@ async def node(always_indexed, tmp_path_factory):
         async with node.batch(timeout_s=60) as batch:
             for _ in range(MANY):
                 batch.transfer("guest", "shop", 1, "EUR", hold_s=86_400)
+        # After this capture, the account is not indexed by date.
+        await node.increase(order.id, amount=1, timeout_s=60)
+        await node.capture(order.id, amount=1, final=False, date="2020-01-01", timeout_s=60)
         await wait_saved(node)
         yield node
 

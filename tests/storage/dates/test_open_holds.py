@@ -69,14 +69,19 @@ def test_incoming_holds_equal_a_dictionary(store, monkeypatch):
             assert expected[1:4] == incoming.keys("ada", index, after, 3)
 
 
-def test_a_list_of_incoming_holds_reads_one_path_among_the_holds_of_other_payees(store):
+def test_a_list_of_incoming_holds_reads_one_path_among_ended_holds_and_other_payees(store):
     chance, incoming = Random(5), IncomingHolds(store)
-    for position in range(5_000):
-        incoming.add(chance.randbytes(16), (7, 1, position), [f"shop:{position % 50}"])
+    ids = [chance.randbytes(16) for _ in range(5_000)]
+    for position, hold_id in enumerate(ids):
+        incoming.add(hold_id, (7, 1, position), [f"shop:{position % 5}"])
     incoming.merge()
+    for position, hold_id in enumerate(ids[2::5]):
+        incoming.add(hold_id, (7, 2, position), [])
+    incoming.merge()
+    assert 2 == len(store.head.hold_runs)
     store.reads = 0
-    assert [] == incoming.keys("shop:2x", 1, (0, 0, 0), 100)
-    assert store.reads <= 4
+    assert [] == incoming.keys("shop:2", 2, (0, 0, 0), 100)
+    assert store.reads <= 5  # the root, and two levels on each side of the payee
 
 
 def test_saves_of_incoming_holds_do_not_rewrite_the_older_holds(store):
