@@ -34,7 +34,7 @@ class Journal:
         """A sample of the ids of acknowledged plain records, spread over the whole run."""
         self._acknowledged = 0
         self._stride = 1
-        self.commits_us: deque[int] = deque(maxlen=1)
+        self.last_commit_us: int | None = None
         """When a client last received an acknowledgement."""
         self.news: deque[tuple[int, str]] = deque(maxlen=_KEPT_NEWS)
 
@@ -51,7 +51,7 @@ class Journal:
         if isinstance(line, Operation):
             self.outcomes[line.outcome] += 1
             if isinstance(line, Write) and line.outcome is Outcome.OK:
-                self.commits_us.append(self.now_us)
+                self.last_commit_us = self.now_us
                 # A line without a user can be a signed record, which has only a decision proof.
                 if line.verdict is None and line.user:
                     self._note_acknowledged(line.id)
@@ -77,8 +77,3 @@ class Journal:
         """Record an error that would not otherwise appear in the history."""
         self.breaches.append(text)
         self.say(text)
-
-    @property
-    def last_commit_us(self) -> int | None:
-        """When a client last received an acknowledgement."""
-        return self.commits_us[-1] if self.commits_us else None

@@ -37,7 +37,7 @@ def save(log):
 
 def finish(log, begun):
     chain = log._chain
-    chain.save(begun)
+    chain.apply(begun)
     log.mark_saved(begun.blocks)
 
 

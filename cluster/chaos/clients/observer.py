@@ -87,13 +87,6 @@ class Observer:
         """The effective time of the run: elapsed seconds minus the time waiting for a CPU."""
         return (self._machine.at_us - self._machine.withheld_us) / 1_000_000
 
-    async def wait_for_leader(self, timeout_s: float) -> str:
-        """Wait for a leader and return its name, or raise TimeoutError."""
-        async with asyncio.timeout(timeout_s), self.news:
-            while (leader := self.leader()) is None:
-                await self.news.wait()
-            return leader
-
     def _note_voters(self) -> None:
         """Record a `Members` line if the leader reports a different set of voters."""
         leader = self.leader()

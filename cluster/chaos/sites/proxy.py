@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from random import Random
 
-    from bitnexus.cluster.chaos.sites.responses import Responses
+    from bitnexus.cluster.chaos.sites.responses import HttpResponses
 
 _HELD_BYTES: Final = 256 * 1024
 """The bytes that a slow or cut link buffers before the proxy stops reading from the sender."""
@@ -184,7 +184,7 @@ class _Flow:
     """One direction of a connection. It forwards bytes in order, under its link's conditions."""
 
     def __init__(
-        self, connection: _Connection, link: Link, responses: Responses | None = None
+        self, connection: _Connection, link: Link, responses: HttpResponses | None = None
     ) -> None:
         self.connection = connection
         self.link = link
@@ -446,7 +446,7 @@ class Proxy:
         address: str,
         target: str,
         links: Callable[[tuple[str, int]], tuple[Link, Link] | None],
-        responses: Callable[[], Responses] | None = None,
+        responses: Callable[[], HttpResponses] | None = None,
     ) -> None:
         """Create a proxy. `links` maps a source address to its (forward, backward) links.
 

@@ -157,7 +157,7 @@ class RaftCluster:
         host = self.hosts[name]
         if host.save is not None and host.has_space_for(host.save):
             self.note(f"{name} has saved")
-            host.chain.save(host.save)
+            host.chain.apply(host.save)
         self.crash(name)
 
     def _new_chain(self) -> DurableChain:
@@ -230,7 +230,7 @@ class RaftCluster:
         with self.event(name) as raft:
             if host.has_space_for(save):
                 self.note(f"{name} has saved")
-                host.chain.save(save)
+                host.chain.apply(save)
                 raft.saved(save)
             else:
                 self.note(f"{name}'s disk refuses the save")

@@ -27,7 +27,7 @@ from tests.cluster.simulation.defects import DEFECTS, Defect, replaced
 
 WALKS_ONLY = Defect(
     "a walk's disk ignores a save",
-    ((DurableChain, "save", replaced(lambda *_: None)),),
+    ((DurableChain, "apply", replaced(lambda *_: None)),),
     "unsaved",
 )
 

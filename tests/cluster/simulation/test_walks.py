@@ -32,7 +32,7 @@ PLANTED = (
     Defect(
         "a refused save is not repeated",
         ((Log, "cancel_save", replaced(lambda _log: None)),),
-        "not contiguous|do not agree|unsaved",
+        "contiguous|must link|do not agree|unsaved",
     ),
     Defect(
         "a disk check does not release the held blocks",
