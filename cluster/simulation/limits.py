@@ -67,7 +67,9 @@ OTHER_LIMITS: Final = {
     "EXPIRIES_PER_BLOCK": (4, 2),
     "_RUN": (2, 1),
 }
-"""A group must fit each limit. Two limits share a value if one of them must cover the other."""
+"""Two limits share a value if one of them must cover the other."""
+GROUP_LIMITS: Final = ("DECISIONS_PER_BLOCK", "SIGNATURES_PER_BLOCK")
+"""The limits that the largest group must fit."""
 
 
 def draw_limits(table: Mapping[str, tuple[int, ...]], random: Random) -> dict[str, int]:
