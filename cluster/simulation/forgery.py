@@ -12,8 +12,15 @@ from typing import TYPE_CHECKING
 import msgspec
 from nacl.signing import SigningKey
 
+from bitnexus.consensus.accounts.groups import slot_of
 from bitnexus.consensus.accounts.operations import decode_operation
-from bitnexus.consensus.block import Block, assemble_block, block_from_parts
+from bitnexus.consensus.block import (
+    TRANSACTION_ID_BYTES,
+    Block,
+    assemble_block,
+    block_from_parts,
+    transaction_id,
+)
 from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.messages import Append, BlocksReply, Forward, decode_message, encode_message
 
@@ -53,15 +60,23 @@ def forge_blocks(raw: bytes, key: SigningKey, random: Random) -> bytes | None:
 
 
 def spoil_forward(raw: bytes, _key: SigningKey, random: Random) -> bytes | None:
-    """Return a forward with invalid authors or an invalid last request, or None for other types."""
+    """Return a forward with invalid authors or an additional invalid request, or None.
+
+    That request has a new id. With a client's id, it would displace the valid request for a while,
+    and the rest of an ordered batch could overtake that request.
+    """
     message = decode_message(raw)
     if not isinstance(message, Forward) or not message.transactions:
         return None
-    *kept, last = message.transactions
-    spoiled = [last[:-1], last[:8]]
-    if last.startswith(OPERATION_MARK) and decode_operation(last).signatures:
-        spoiled.append(last[:-1] + bytes([last[-1] ^ 1]))
-    changes = [{"authors": ("?",)}, *({"transactions": (*kept, request)} for request in spoiled)]
+    last = message.transactions[-1]
+    other = last.replace(transaction_id(last), random.randbytes(TRANSACTION_ID_BYTES), 1)
+    spoiled = [other[:8]]
+    if slot_of(last) is None:
+        spoiled.append(other[:-1])
+        if last.startswith(OPERATION_MARK) and decode_operation(last).signatures:
+            spoiled.append(other)
+    extended = ({"transactions": (*message.transactions, request)} for request in spoiled)
+    changes = [{"authors": ("?",)}, *extended]
     return encode_message(msgspec.structs.replace(message, **random.choice(changes)))
 
 
