@@ -25,6 +25,7 @@ from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.messages import Append, BlocksReply, Forward, decode_message, encode_message
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
     from random import Random
 
 WAYS = (
@@ -76,7 +77,7 @@ def spoil_forward(raw: bytes, _key: SigningKey, random: Random) -> bytes | None:
         if last.startswith(OPERATION_MARK) and decode_operation(last).signatures:
             spoiled.append(other)
     extended = ({"transactions": (*message.transactions, request)} for request in spoiled)
-    changes = [{"authors": ("?",)}, *extended]
+    changes: list[Mapping[str, object]] = [{"authors": ("?",)}, *extended]
     return encode_message(msgspec.structs.replace(message, **random.choice(changes)))
 
 

@@ -60,7 +60,7 @@ def leftovers(machine: Machine, members: Container[object]) -> list[str]:
         if id(part) in seen or not owner.__module__.startswith(OWNERS) or owner.__name__ in KEPT:
             continue
         seen.add(id(part))
-        for attribute in getattr(part, "__dict__", None) or getattr(part, "__slots__", ()):
+        for attribute in getattr(part, "__dict__", ()) or getattr(part, "__slots__", ()):
             name = f"{owner.__name__}.{attribute}"
             value = getattr(part, attribute)
             if name in KEPT or isinstance(value, Counter) or getattr(value, "maxlen", None):

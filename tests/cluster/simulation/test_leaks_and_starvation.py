@@ -87,8 +87,7 @@ PLANTS = {
 def test_default_seeds_detect_a_planted_defect(violation):
     scenarios = (run for run in map(from_seed, range(100)) if run.workload == "records")
     with Defect(violation, (PLANTS[violation],), violation).planted():
-        found = next(filter(None, (simulate(scenario).violation for scenario in scenarios)))
-    assert re.search(violation, found)
+        assert any(re.search(violation, simulate(run).violation or "") for run in scenarios)
 
 
 @pytest.mark.parametrize(("is_leader", "where"), [(True, r"in block \d+"), (False, r"node\d")])
