@@ -44,7 +44,8 @@ export class Addresses {
   }
 
   isAvoided(node: number): boolean {
-    return performance.now() < this.states[node].failedAt + AVOID_MS;
+    const { failedAt } = this.states[node];
+    return failedAt > -Infinity && performance.now() < failedAt + AVOID_MS;
   }
 
   /** Returns all addresses in the order in which to try them. A preferred member is sought at the addresses that are not known. */
@@ -52,6 +53,7 @@ export class Addresses {
     const { states } = this;
     const ring = states.map((_, step) => (this.#current + step) % states.length);
     const usable = ring.filter((node) => !this.isAvoided(node));
+    if (usable.length === ring.length && (this.#preferred[0] ?? states[ring[0]].name) === states[ring[0]].name) return ring; // the usual case
     const avoided = ring.filter((node) => this.isAvoided(node)).sort((left, right) => states[left].failedAt - states[right].failedAt);
     const unknown = usable.filter((node) => performance.now() > states[node].seenAt + RECHECK_MS);
     const [first] = this.#preferred.flatMap((name) => [...usable.filter((node) => states[node].name === name), ...unknown]);
