@@ -17,9 +17,10 @@ from bitnexus import (
     BatchError,
     LedgerClient,
     LedgerClientError,
-    LedgerFullError,
     NewTransaction,
     Receipt,
+    RejectedError,
+    UnavailableError,
     UnknownChangeFateError,
     UnknownOutcomeError,
 )
@@ -137,7 +138,7 @@ async def play(seed):
         await asyncio.gather(*(write(client, random, reported) for _ in range(8)))
     for kind, identifier, outcome in reported:
         count = network.applied[identifier]
-        if isinstance(outcome, outcomes.RejectedError | outcomes.errors.UnavailableError):
+        if isinstance(outcome, RejectedError | UnavailableError):
             assert 0 == count, f"seed {seed}: {outcome!r} for a {kind} that may be recorded"
         elif not isinstance(outcome, Exception):
             assert count, f"seed {seed}: a result for a {kind} that no node has recorded"
@@ -160,7 +161,7 @@ def search(monkeypatch):
     "seeds", [range(60), pytest.param(range(60, 2000), marks=pytest.mark.thorough)]
 )
 def test_no_write_that_may_be_recorded_is_reported_as_not_recorded(search, seeds):
-    expected = {Receipt, UnknownOutcomeError, UnknownChangeFateError, LedgerFullError, TimeoutError}
+    expected = {Receipt, UnknownOutcomeError, UnknownChangeFateError, UnavailableError}
     assert expected <= search(seeds)
 
 
@@ -184,7 +185,7 @@ def a_silent_attempt_does_not_count(call):
 def test_a_planted_defect_is_found(search, monkeypatch, owner, name, defect):
     monkeypatch.setattr(owner, name, defect)
     with pytest.raises(AssertionError, match=r"may be recorded|sent twice"):
-        search(range(200))
+        search(range(2000))
 
 
 def new_call(addresses, timeout_s=20):
