@@ -71,7 +71,17 @@ async def explain_decline(node: BooksNode, decision: Decision, scope: Scope) -> 
             found = await node.books.decisions.recorded(terms.original)
             if found is not None and await node.books.transfers.is_visible(found.decision, scope):
                 original = found.decision
-    return decline_error(decision, scope, node.account_at_hand, original)
+    return recorded_decline(node, decision, scope, original)
+
+
+def recorded_decline(
+    node: BooksNode, decision: Decision, scope: Scope, original: Decision | None = None
+) -> DeclinedError:
+    """Return the error for a committed decline, even if the node has stopped since."""
+    try:
+        return decline_error(decision, scope, node.account_at_hand, original)
+    except LedgerError:
+        return decline_error(decision, scope, None, original)
 
 
 def _fields(decision: Decision, error: DeclinedError | None) -> dict[str, Any]:

@@ -44,7 +44,7 @@ from bitnexus.node.protocol.input.operation_lists import items_of
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import Decided, Refusal, RefusalReason
 from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
-from bitnexus.node.runtime.list_results import explain_decline
+from bitnexus.node.runtime.list_results import explain_decline, recorded_decline
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -204,15 +204,15 @@ async def _read_reply(
     node: Node, request: ApiRequest, member: Requested, outcome: Outcome
 ) -> Reply:
     scope, decided = request.client.users, await _decided(node, request, member, outcome)
-    recorded = await read_after(decided, node.books.with_original(Recorded.of(decided)))
+    recorded = await read_after(decided, lambda: node.books.with_original(Recorded.of(decided)))
     if recorded.decision.reason is not None:
-        raise await read_after(decided, explain_decline(node, recorded.decision, scope))
+        raise await explain_decline(node, recorded.decision, scope)
     return _transfer_reply(node, recorded, scope)
 
 
 def _transfer_reply(node: Node, recorded: Recorded, scope: Scope) -> Reply:
     if recorded.decision.reason is not None:
-        return error_reply(decline_error(recorded.decision, scope, node.account_at_hand))
+        return error_reply(recorded_decline(node, recorded.decision, scope))
     return Reply(_CREATED, encode_exact(transfer_view(recorded, scope)))
 
 
@@ -232,9 +232,10 @@ async def _decided(node: Node, request: ApiRequest, member: Requested, outcome: 
     if isinstance(outcome, Decided):
         return outcome
     assert isinstance(outcome, Refusal)
-    refusal = await ConflictExplainer(node.books, request.client).explain(outcome, [member])
-    check_reuse([member.raw], read_key(request.headers), [refusal])
-    raise ProblemError(refusal_problem(refusal))
+    if outcome.reason is RefusalReason.CONFLICT:  # `node.books` would hide an unknown outcome
+        outcome = await ConflictExplainer(node.books, request.client).explain(outcome, [member])
+        check_reuse([member.raw], read_key(request.headers), [outcome])
+    raise ProblemError(refusal_problem(outcome))
 
 
 async def _read_list(
@@ -283,7 +284,7 @@ async def _account_reply(api: ApiContext, outcome: Decided, changed_status: int)
     decision = Recorded.of(outcome).decision
     if decision.reason is not None:
         # The caller may manage this account, so no scope applies.
-        raise await read_after(outcome, explain_decline(api.node, decision, scope=None))
-    account = await read_after(outcome, api.node.books.account(decision.operation.user_id))
+        raise await explain_decline(api.node, decision, scope=None)
+    account = await read_after(outcome, lambda: api.node.books.account(decision.operation.user_id))
     assert account is not None, "an outcome is reported after its block is applied"
     return Reply(changed_status if decision.results else _OK, encode_exact(account))

@@ -146,7 +146,8 @@ class WriteCall:
                     if step_bytes > _STEP_BYTES:
                         step_bytes = 0
                         await asyncio.sleep(0)
-                    text = encode_exact(await read_after(one, view(node, Recorded.of(one), scope)))
+                    read = partial(view, node, Recorded.of(one), scope)
+                    text = encode_exact(await read_after(one, read))
                     step_bytes += len(text) + sizes[len(results)]
                     results.append(text)
         return results
@@ -197,13 +198,13 @@ class WriteCall:
         return cast("list[Decided | Refusal]", outcomes)
 
 
-async def read_after(outcome: Decided, read: Awaitable[_Result]) -> _Result:
-    """Await a read for the response to a committed write.
+async def read_after(outcome: Decided, read: Callable[[], Awaitable[_Result]]) -> _Result:
+    """Run a read for the response to a committed write. Even `node.books` can raise.
 
     A failed read is normally reported as `unavailable`, which means that nothing was recorded.
     """
     try:
-        return await read
+        return await read()
     except (LedgerError, DamagedBlockError) as error:
         detail = f"the write is committed, but a read for its response failed: {error}"
         refusal = Refusal(outcome.id, RefusalReason.UNKNOWN, f"{detail}; retry with the same id")
