@@ -345,6 +345,18 @@ def test_a_conflict_fails_only_its_own_group_of_a_batch(ledger, names):
     assert [Transfer] * 2 + [ConflictError] * 2 + [Transfer] * 2 == kinds
 
 
+def test_a_group_of_a_failed_batch_has_no_empty_list_of_results(ledger, names):
+    _, ada, shop = names
+    ledger.transfer(ada, shop, "1", "EUR", id=f"{ada}:used")
+    failure = pytest.raises(BatchError, match="1 of 2 items of the batch have no result")
+    with failure, ledger.batch() as batch:
+        batch.transfer(ada, shop, "2", "EUR", id=f"{ada}:used")
+        with batch.atomic() as recorded:
+            recorded.transfer(ada, shop, "3", "EUR")
+    with pytest.raises(InvalidContentError, match="`outcomes`"):
+        _ = recorded.results
+
+
 def test_a_misplaced_operation_or_group_is_rejected_before_anything_is_sent(ledger, names):
     _, ada, shop = names
     with ledger.batch() as batch:
