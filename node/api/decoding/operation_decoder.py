@@ -296,6 +296,11 @@ def _read_member(text: bytes, kind: str | None, path: str) -> Requested:
         except DECODE_ERRORS as error:
             raise explain(text, error, path, 2, dict) from None
         kind = next(iter(bodies), "")
+        if kind == "atomic":
+            detail = (
+                'a group cannot contain a group. List groups in a batch, without "atomic": true'
+            )
+            raise fault_error(ProblemKind.INVALID_CONTENT, path, detail)
         if kind not in MEMBER_SHAPES or count_quotes(text) != 2 + count_quotes(bytes(bodies[kind])):
             detail = f"must have exactly one of the fields {', '.join(MEMBER_SHAPES)}"
             raise fault_error(ProblemKind.INVALID_CONTENT, path, detail)
