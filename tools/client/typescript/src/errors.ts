@@ -56,7 +56,12 @@ export class AccessError extends RejectedError {}
 export class NotFoundError extends RejectedError {}
 
 /** None of the client's nodes belongs to its cluster and its incarnation. */
-export class ClusterMismatchError extends RejectedError {}
+export class ClusterMismatchError extends RejectedError {
+  constructor(problem: Problem) {
+    super(problem);
+    this.message += ". Check urls, and the options cluster_id and incarnation, which default to BITNEXUS_CLUSTER_ID and BITNEXUS_INCARNATION";
+  }
+}
 
 /** No node served the request in time, and nothing was recorded. Retry later. */
 export class UnavailableError extends LedgerClientError {}

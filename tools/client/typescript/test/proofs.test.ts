@@ -63,7 +63,7 @@ test("BITNEXUS_CLUSTER_ID applies unless an option overrides it", async (t) => {
   t.after(() => delete process.env.BITNEXUS_CLUSTER_ID);
   const options = { urls: [url], token: tokens.admin };
   process.env.BITNEXUS_CLUSTER_ID = "1".repeat(64);
-  await assert.rejects(new Ledger(options).decisionProof("sale"), { name: "ClusterMismatchError" });
+  await assert.rejects(new Ledger(options).decisionProof("sale"), { name: "ClusterMismatchError", message: /BITNEXUS_CLUSTER_ID/ });
   assert.equal((await new Ledger({ ...options, cluster_id }).decisionProof("sale")).cluster_id, cluster_id);
   process.env.BITNEXUS_CLUSTER_ID = "books";
   assert.throws(() => new Ledger(options), /BITNEXUS_CLUSTER_ID/);
