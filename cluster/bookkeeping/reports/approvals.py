@@ -8,7 +8,7 @@ that reserved money. `node/web/marks.js` follows the same rules:
   account's money. The ledger checks no other keys, and a client can name any other account.
 - An entry has the group tags of all its steps.
 
-Events lack the keys of accounts and the fields of updates, so the tags come from stored blocks.
+Transfers lack the keys of accounts and the fields of updates, so the tags come from stored blocks.
 hledger matches a part of a tag's name, so no name here may contain the name of another tag.
 """
 
@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.accounts.results import AccountState, Decision
     from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.protocol.account_types import Transfer
     from bitnexus.node.protocol.shapes import BlockDetail
 
     Tags = list[tuple[str, str]]
@@ -60,7 +61,7 @@ class _Hold:
 
 
 class Approvals:
-    """Selects blocks while the events are read, and then derives the tags from the blocks."""
+    """Selects blocks while the transfers are read, and then derives the tags from the blocks."""
 
     def __init__(self, ledger: LedgerClient) -> None:
         self.blocks: set[int] = set()
@@ -68,18 +69,20 @@ class Approvals:
         self._large_blocks: set[int] = set()
         self._holds: dict[bytes, _Hold] = {}
 
-    def add(self, block: BlockDetail) -> None:
-        """Select a block if one of its transfers can get a tag."""
-        has_controls = bool(block.locks) or any(account.version > 1 for account in block.accounts)
-        for transfer in block.transfers:
-            is_grouped = has_controls and transfer.group
+    def add(self, transfers: Iterable[Transfer], block: BlockDetail | None) -> None:
+        """Select the blocks of the transfers that can get a tag. `block` has them all, if known."""
+        may_have_controls = (
+            block is None or block.locks or any(account.version > 1 for account in block.accounts)
+        )
+        for transfer in transfers:
+            is_grouped = may_have_controls and transfer.group
             if not transfer.reason and (
                 transfer.signers or transfer.kind in _FOLLOW_UPS or is_grouped
             ):
-                self.blocks.add(block.index)
-                if block.transaction_count > _SMALL_BLOCK_TRANSACTIONS:
-                    self._large_blocks.add(block.index)
-                return
+                self.blocks.add(transfer.index)
+                count = block.transaction_count if block else transfer.position + 1
+                if count > _SMALL_BLOCK_TRANSACTIONS:
+                    self._large_blocks.add(transfer.index)
 
     async def read_blocks(self) -> AsyncIterator[BlockDetail]:
         """Yield the selected blocks in ascending order."""

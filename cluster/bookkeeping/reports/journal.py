@@ -53,14 +53,14 @@ class Journal:
         self._numbers = {row.account: number for number, row in enumerate(balances.accounts)}
         self._database = sqlite3.connect("")  # a temporary file
         self._database.executescript(
-            "CREATE TABLE transfers"
-            " (date, block, position, id, heading, own_tags, audit_tags, changes, has_author);"
-            "CREATE TABLE reversals (id PRIMARY KEY, reversal);"
+            "CREATE TABLE transfers (date, block, position, id, heading, own_tags, audit_tags,"
+            " changes, has_author, UNIQUE (block, position) ON CONFLICT IGNORE);"
+            "CREATE TABLE reversals (id PRIMARY KEY ON CONFLICT IGNORE, reversal);"
             "CREATE TABLE tags (block, position, text, UNIQUE (block, position));"
         )
 
     def add(self, transfers: Iterable[Transfer]) -> None:
-        """Add transfers in any order. Declines and holds move no money and are omitted."""
+        """Add transfers in any order. Repetitions, declines and holds are omitted."""
         rows, reversals = [], []
         for transfer in transfers:
             if transfer.reason or transfer.kind not in _MOVING_KINDS:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bitnexus.cluster.bookkeeping.imports.lookups import read_rights
+from bitnexus.cluster.bookkeeping.reports.all_transfers import all_transfers
 from bitnexus.cluster.bookkeeping.reports.approvals import Approvals
 from bitnexus.cluster.bookkeeping.reports.audit_trail import AuditTrail
 from bitnexus.cluster.bookkeeping.reports.authors import Authors
@@ -22,6 +23,7 @@ from bitnexus.cluster.output import counted, print_result, progress_bar, warn
 
 if TYPE_CHECKING:
     from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.protocol.account_types import TrialBalance
 
 
 @with_options(timeout=30.0)
@@ -103,8 +105,7 @@ async def _write(
         new_output(output) as stream,
         closing(Journal(balances, trail, is_mirrored=is_mirrored)) as books,
     ):
-        if count:
-            await _add_transfers(ledger, index, books, approvals)
+        await _add_transfers(ledger, balances, books, approvals)
         if approvals is not None:
             await _add_approvals(books, approvals)
         stream.writelines(map(str.encode, books.entries()))
@@ -113,18 +114,15 @@ async def _write(
 
 
 async def _add_transfers(
-    ledger: LedgerClient, index: int, books: Journal, approvals: Approvals | None
+    ledger: LedgerClient, balances: TrialBalance, books: Journal, approvals: Approvals | None
 ) -> None:
-    """Read the event stream up to block `index`, so that the number of accounts costs nothing."""
-    with progress_bar("read transfers", total=index) as move:
-        async with aclosing(ledger.events(1)) as blocks:
-            async for block in blocks:
-                books.add(block.transfers)
+    with progress_bar("read transfers", total=balances.read_index) as move:
+        async with aclosing(all_transfers(ledger, balances)) as parts:
+            async for part in parts:
+                books.add(part.transfers)
                 if approvals is not None:
-                    approvals.add(block)
-                move(block.index)
-                if block.index == index:
-                    return
+                    approvals.add(part.transfers, part.block)
+                move(part.progress)
 
 
 async def _add_approvals(books: Journal, approvals: Approvals) -> None:

@@ -26,10 +26,9 @@ async def test_only_small_blocks_are_read_concurrently():
         return index
 
     approvals = Approvals(SimpleNamespace(block=block))
-    capture = SimpleNamespace(kind="capture", signers=[], reason=None)
     for index, count in enumerate([1] * 20 + [1_000] * 2):
-        fields = {"transfers": [capture], "accounts": [], "locks": []}
-        approvals.add(SimpleNamespace(index=index, transaction_count=count, **fields))
+        capture = SimpleNamespace(kind="capture", signers=[], reason=None, index=index)
+        approvals.add([capture], SimpleNamespace(transaction_count=count, accounts=[], locks=[]))
     assert list(range(22)) == [index async for index in approvals.read_blocks()]
     assert [16] * 16 + [4] * 4 + [1] * 2 == list(company.values())
 
