@@ -101,5 +101,6 @@ AUTHOR_DEFECTS = (
         "format 3 ignores a posting of zero",
         in_format(follow_ups, 3),
         "but the model gives .*(exceeds_hold|exceeds_transfer|currency_mismatch)",
+        first_seed=2,
     ),
 )

@@ -105,8 +105,8 @@ def votes_again(self, source, request):
 
 
 def counts_every_reply(self, voter, *, granted):
-    """A vote that arrives twice counts twice."""
-    self._answers[voter + bytes([len(self._answers) % 256])] = granted
+    """A vote that arrives twice counts twice, as the vote of a voter that has not replied."""
+    self._answers[min(self._voters - self._answers.keys(), default=voter)] = granted
 
 
 def longer_log_wins(self, request):
@@ -420,7 +420,7 @@ def drops_rows_early(self, index):
     for one in entry.ids:
         del self._places[one]
     if entry.users is None:
-        self._unread_transactions -= len(self._unread.popleft().ids)
+        self._take_unread()
     for user in entry.users or ():
         rows = self._histories.get(user, [])
         self._histories[user] = [row for row in rows if row >> 16 > index]

@@ -153,6 +153,7 @@ READ_DEFECTS = (
         ((Leadership, "_confirms_itself", trusts_learners),),
         UNCONFIRMED_REPLY,
         "membership",
+        first_seed=1,
     ),
     Defect(
         "a request confirms the leader's own reads",

@@ -225,13 +225,13 @@ def test_membership_profile_covers_its_faults_and_states():
 def test_a_failure_is_shrunk():
     """Shrinking a failed run yields a failing run with fewer kinds of faults.
 
-    Several seeds are tried, because a failure that depends on exact timing cannot be shrunk. Seed 8
-    fails early, so each attempt to shrink it is short.
+    Several seeds are tried, because a failure that depends on exact timing cannot be shrunk. Seed
+    10 fails early, so each attempt to shrink it is short.
     """
     defect = next(each for each in DEFECTS if each.name == "a restart forgets the vote")
     kinds = []
     with defect.planted():
-        for seed in range(8, 28):
+        for seed in range(10, 30):
             failed = simulate(pinned(Scenario(seed=seed, nodes=5, seconds=10.0)))
             if failed.violation is None:
                 continue

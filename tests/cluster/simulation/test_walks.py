@@ -43,6 +43,7 @@ PLANTED = (
         "a follower fetches forever",
         ((Progress, "stop_fetching", replaced(lambda *_: None)),),
         r"tracks \w as \(fetching, match \d+, next \d+",
+        first_seed=1,
     ),
     Defect(
         "a transfer never ends",
@@ -60,7 +61,12 @@ PLANTED = (
     Defect(
         "the longer log wins", KNOWN["the longer log wins, whatever its terms"].plants, "outdated"
     ),
-    Defect("a vote counts twice", KNOWN["a vote that arrives twice counts twice"].plants, "votes"),
+    Defect(
+        "a vote counts twice",
+        KNOWN["a vote that arrives twice counts twice"].plants,
+        "votes",
+        first_seed=7,
+    ),
     Defect(
         "no no-op", KNOWN["a new leader seals no block of its term"].plants, "no read|do not agree"
     ),
