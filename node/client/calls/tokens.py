@@ -9,7 +9,15 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from bitnexus.node.client.calls.arguments import moment_text, path_segment
-from bitnexus.node.client.errors import UnavailableError, UnknownChangeFateError, UsageError
+from bitnexus.node.client.errors import (
+    ChangeRefusedError,
+    ConflictError,
+    NotFoundError,
+    RejectedError,
+    UnavailableError,
+    UnknownChangeFateError,
+    UsageError,
+)
 from bitnexus.node.client.policy.messages import Request
 from bitnexus.node.client.policy.outcomes import decode_body
 from bitnexus.node.protocol import token_types
@@ -23,6 +31,8 @@ if TYPE_CHECKING:
 
 _SECRET: Final = re.compile(r"bnx_[A-Za-z0-9_-]{43}")
 _DIGEST: Final = re.compile(rf"(?:{DIGEST_PREFIX})?([0-9a-f]{{64}})", re.IGNORECASE)
+_DECIDED: Final = (ChangeRefusedError, ConflictError, NotFoundError)
+"""The errors that follow from the tokens in the chain, whatever earlier attempts have done."""
 
 
 async def issue_token(
@@ -73,8 +83,9 @@ async def _change(
     call = session.call(timeout_s)
     try:
         return decode_body(await session.send(request, call), TokensChanged)
-    except UnavailableError as error:
-        if call.may_be_recorded:
+    except (UnavailableError, RejectedError) as error:
+        # A retry can be rejected although the change was made, as when a token revokes itself.
+        if call.may_be_recorded and not isinstance(error, _DECIDED):
             raise UnknownChangeFateError(f"{advice}: {error}") from error
         raise
 
