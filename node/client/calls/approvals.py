@@ -7,7 +7,7 @@ from decimal import Decimal
 from fractions import Fraction
 from typing import TYPE_CHECKING, Any, Final
 
-from msgspec import UNSET
+from msgspec import UNSET, structs
 
 from bitnexus.consensus.accounts import operations as terms
 from bitnexus.node.client import errors
@@ -121,7 +121,7 @@ async def _require_signatures(
 
 
 async def _approving_accounts(session: Session, operation: terms.Operation) -> list[Account]:
-    """Return the readable accounts whose keys, if they have any, must sign an operation."""
+    """Return the accounts whose keys, if they have any, must sign. Raises AccessError."""
     wanted, names, accounts = operation.terms, [], []
     if isinstance(wanted, terms.TransferTerms):
         names = terms.payers_of(wanted)
@@ -133,9 +133,17 @@ async def _approving_accounts(session: Session, operation: terms.Operation) -> l
             path = f"{LEDGER_PATH}transfers/{original}"
             names = _follow_up_payers(wanted, await session.get(path, Transfer, {}, original))
     for name in names:
-        with suppress(errors.AccessError, errors.NotFoundError):
-            path = f"{LEDGER_PATH}accounts/{path_segment(name)}"
-            accounts.append(await session.get(path, Account, {}, name))
+        try:
+            with suppress(errors.NotFoundError):
+                path = f"{LEDGER_PATH}accounts/{path_segment(name)}"
+                accounts.append(await session.get(path, Account, {}, name))
+        except errors.AccessError as error:
+            if not isinstance(wanted, terms.FollowUp):  # a payee cannot read the payer
+                detail = (
+                    f"the request was not sent, because the client must read account {name!r} "
+                    f"to check the signatures: {error}"
+                )
+                raise errors.AccessError(structs.replace(error.problem, detail=detail)) from error
     if isinstance(wanted, terms.Update):
         return [account for account in accounts if _needs_approval(wanted, account)]
     return accounts

@@ -203,3 +203,25 @@ def test_submit_checks_the_signatures_that_the_rules_need(
             getattr(ledger, method)(original, **options)
         prepared = prepared.sign(signer)
     assert prepared.id == ledger.submit_prepared(prepared).id
+
+
+@pytest.mark.parametrize("kind", ["transfer", "update", "group"])
+def test_submit_sends_nothing_if_it_cannot_check_the_signatures(ledger, tmp_path, kind):
+    signer = FileSigner.create(tmp_path / "key.pem")
+    ledger.update_account("ada", keys=[signer.public_key])
+    group = ledger.atomic()
+    group.transfer(*PAY, id="rent")
+    writes = {
+        "transfer": ledger.prepare(ledger.transfer, *PAY),
+        "update": ledger.prepare(ledger.update_account, "ada", floor="-1"),
+        "group": ledger.prepare(group),
+    }
+    with pytest.raises(AccessError, match="not sent, because the client must read account 'ada'"):
+        ledger.client(may=["transfer", "manage"]).submit_prepared(writes[kind])
+    ledger.submit_prepared(writes[kind].sign(signer))  # raises if a decline has spent the id
+
+
+def test_a_payee_submits_a_follow_up_without_reading_the_payer(ledger):
+    ledger.transfer(["bank", "ada"], *PAY[1:], hold_s=60, id="drawn")
+    shop = ledger.client(may=["read", "transfer"], users="shop")
+    assert "posted" == shop.submit_prepared(shop.prepare(shop.capture, "drawn", amount=1)).status
