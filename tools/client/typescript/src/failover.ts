@@ -23,6 +23,8 @@ const SHORTEST_RETRY_MS = 50;
 /** The longest timeout that a node accepts. */
 const MAX_ATTEMPT_MS = 60_000;
 const MAX_BACKOFF = 8;
+/** A call without a deadline keeps only this many of its failed attempts. */
+const KEPT_FAILURES = 20;
 
 /** One client's state for its addresses, which are numbered. Only this class chooses the node at which calls start. */
 export class Addresses {
@@ -159,7 +161,9 @@ export class Call {
     const previous = this.attempts.findLast((attempt) => attempt.node === node);
     if (previous && (previous.endedAt ?? now) - previous.began > 0.9 * previous.limitMs) state.backoff = Math.min(2 * state.backoff, MAX_BACKOFF);
     const attempt = new Attempt(node, Math.max(1, Math.min(this.deadline - now, state.backoff * this.#attemptMs, MAX_ATTEMPT_MS)), isWrite);
-    this.attempts.push(attempt);
+    const old = this.attempts.filter((other) => other.failure).slice(0, -KEPT_FAILURES);
+    const uncertain = old.find(({ wasSent, failure }) => wasSent && failure?.mayBeRecorded);
+    this.attempts = [...this.attempts.filter((other) => other === uncertain || !old.includes(other)), attempt];
     return attempt;
   }
 
@@ -173,7 +177,7 @@ export class Call {
     const readyAt = now + Math.max(backoffMs, isWaived ? 0 : failure.retryAfterMs);
     for (const other of failure.isOverload ? this.states : [state]) other.readyAt = Math.max(other.readyAt, readyAt);
     if (failure.isPermanent && state.failures.at(-1)?.isPermanent) state.readyAt = Infinity;
-    state.failures.push(failure);
+    state.failures = [...state.failures.slice(-KEPT_FAILURES), failure];
     if (!failure.isOverload) this.#addresses.noteFailure(attempt.node);
     // The byte rate limits copies that congest a link in vain. This copy has used no link, or has found a better node.
     if (this.#addresses.lastCopy?.call === this && (!attempt.wasSent || this.winner)) this.#addresses.lastCopy = undefined;

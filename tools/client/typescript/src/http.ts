@@ -12,6 +12,9 @@ import type { TrustStore } from "./trust.js";
 const KEEP_ALIVE_MS = 60_000;
 /** Each part of a response with this size counts as progress. */
 const PROGRESS_BYTES = 1024;
+const UPLOAD_PART_BYTES = 16 * 1024;
+/** The kernel accepts more data when a third of its buffer is free. The buffered rest of an upload therefore takes three such waits. */
+const BUFFERED_WAITS = 3;
 
 export interface HttpRequest {
   method: string;
@@ -25,6 +28,7 @@ export interface HttpRequest {
 /** The transport's state for one attempt. Times are values of `performance.now`. */
 export class Exchange {
   readonly began = performance.now();
+  /** The time of the latest progress. It is in the future while the kernel is probably still sending the request. */
   progressAt = this.began;
   endedAt?: number;
   /** True once the node may have received the request. */
@@ -89,7 +93,8 @@ export class Endpoint {
         if (isStream && response.statusCode === 200) finish();
         else response.on("data", receive).on("end", finish);
       });
-      outgoing.end(body);
+      if (body !== undefined && body.length > UPLOAD_PART_BYTES) upload(outgoing, Buffer.from(body), exchange);
+      else outgoing.end(body);
     });
   }
 
@@ -97,4 +102,20 @@ export class Endpoint {
   closeIdle(): void {
     for (const socket of Object.values(this.#agent.freeSockets).flat()) socket?.destroy();
   }
+}
+
+/** Writes a large body in parts, so that a slow upload counts as progress. */
+function upload(outgoing: http.ClientRequest, body: Buffer, exchange: Exchange): void {
+  let acceptedAt: number | undefined;
+  const writeFrom = (start: number) =>
+    outgoing.write(body.subarray(start, start + UPLOAD_PART_BYTES), (error) => {
+      if (error || outgoing.destroyed) return;
+      const now = performance.now();
+      exchange.progressAt = Math.max(exchange.progressAt, now + BUFFERED_WAITS * (now - (acceptedAt ?? now)));
+      acceptedAt = now;
+      if (start + UPLOAD_PART_BYTES < body.length) writeFrom(start + UPLOAD_PART_BYTES);
+      else outgoing.end();
+    });
+  outgoing.setHeader("content-length", body.length);
+  writeFrom(0);
 }

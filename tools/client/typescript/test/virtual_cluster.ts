@@ -7,6 +7,7 @@ import * as client from "bitnexus-ledger-client";
 const PAYMENT = { from: "ada", to: "shop", amount: "1.00", currency: "EUR" };
 const HASH = "a".repeat(64);
 const PACKET_BYTES = 1500;
+const BUFFER_BYTES = 96 * 1024;
 const ERRORS: Record<string, string> = { UnknownOutcomeError: "unknown", UnavailableError: "unavailable", AccessError: "rejected" };
 
 export interface State extends Partial<Record<"is_frozen" | "is_down" | "is_cut_off" | "is_leaderless" | "is_old", boolean>> {
@@ -114,7 +115,23 @@ export class Cluster {
       outgoing.destroyed = true;
       this.#open.delete(outgoing);
     };
-    const end = async (body = "{}"): Promise<unknown> => {
+    let [written, uploaded, isEnded] = ["", "", false];
+    let blocked: (() => void) | undefined;
+    // Like the kernel, a full buffer accepts more data only when a third of it is free.
+    const write = (part: Buffer, done: () => void) => {
+      const isFirst = written === "";
+      written += part;
+      if (written.length - uploaded.length <= BUFFER_BYTES) queueMicrotask(done);
+      else blocked = done;
+      if (isFirst) void transmit();
+    };
+    const end = (body = "{}") => {
+      isEnded = true;
+      if (written !== "") return;
+      written = body;
+      void transmit();
+    };
+    const transmit = async (): Promise<unknown> => {
       if (state.is_down) return outgoing.emit("error", new Error("no connection"));
       if (state.is_cut_off) return;
       outgoing.emit("socket", { destroy() {}, unref() {} });
@@ -122,8 +139,14 @@ export class Cluster {
         this.#received.push(node);
         this.#open.add(outgoing);
       }
-      let uploaded = "";
-      for await (const packet of this.#carry(body, outgoing)) uploaded += packet;
+      while (!outgoing.destroyed && (!isEnded || uploaded.length < written.length)) {
+        for await (const packet of this.#carry(written.slice(uploaded.length), outgoing)) {
+          uploaded += packet;
+          if (!blocked || written.length - uploaded.length > (2 * BUFFER_BYTES) / 3) continue;
+          queueMicrotask(blocked);
+          blocked = undefined;
+        }
+      }
       if (state.is_frozen) return;
       await this.#sleep(isCall ? 1000 * latencies_s[this.#counters[node]++ % latencies_s.length] : 1);
       if (outgoing.destroyed) return;
@@ -139,7 +162,7 @@ export class Cluster {
       for await (const packet of this.#carry(JSON.stringify(content), outgoing)) response.emit("data", Buffer.from(packet));
       response.emit("end");
     };
-    const outgoing = Object.assign(new EventEmitter(), { end, destroy, destroyed: false });
+    const outgoing = Object.assign(new EventEmitter(), { write, end, destroy, setHeader() {}, destroyed: false });
     return outgoing;
   };
 }
