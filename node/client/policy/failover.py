@@ -9,16 +9,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from enum import Enum, auto
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from bitnexus.node.client.errors import LedgerFullError, UnavailableError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
 
 SILENCE_S: Final = 0.25
 """The base delay before a copy. A healthy node responds within a few milliseconds."""
@@ -36,6 +34,8 @@ _LONGEST_PAUSE_S: Final = 1.0
 _LAST_START_S: Final = 0.05
 """A retry needs this much time before the deadline."""
 _MAX_DOUBLINGS: Final = 3
+KEPT_ATTEMPTS: Final = 50
+"""A call without a deadline forgets older attempts, unless they still matter."""
 
 
 class Effect(Enum):
@@ -66,7 +66,7 @@ class Attempt(msgspec.Struct, eq=False, gc=False):
     url: str
     began: float
     heard_at: float
-    """The time of the start, or of the response's latest progress."""
+    """The time of the start, or of the latest progress of the request or the response."""
     limit_s: float
     effect: Effect = Effect.NOT_SENT
     ended: float = inf
@@ -76,6 +76,8 @@ class Attempt(msgspec.Struct, eq=False, gc=False):
     outcome: object = "cancelled"
     """For logs and spans: an HTTP status, or the name of an error."""
     request_id: str = ""
+    check_upload: Callable[[Attempt], None] | None = None
+    """Updates `heard_at` while a large request is in flight."""
 
 
 class Nodes:
@@ -187,6 +189,7 @@ class Call:
             # A node may need longer than the limit, so a timeout doubles it (RFC 6298 §5.5).
             timeouts = sum(min(a.ended, now) - a.began > 0.8 * a.limit_s for a in self._at(node))
             limit_s *= 2 ** min(timeouts, _MAX_DOUBLINGS)
+            self._forget_old(now)
         self.attempts.append(attempt := Attempt(node, nodes.urls[node], now, now, limit_s))
         return attempt
 
@@ -255,6 +258,12 @@ class Call:
             return UnavailableError(f"{last.url}: timed out waiting for {last.awaited}")
         return (LedgerFullError if last.failure.is_full else UnavailableError)(last.failure.detail)
 
+    def _forget_old(self, now: float) -> None:
+        """Keep the old attempts that are open or delay a retry, and one with an unknown effect."""
+        old = [a for a in self.attempts[1:-KEPT_ATTEMPTS] if max(a.ended, a.retry_at) <= now]
+        unknown = next((attempt for attempt in old if attempt.effect is Effect.UNKNOWN), None)
+        self.attempts = [a for a in self.attempts if a is unknown or a not in old]
+
     def _at(self, node: int) -> list[Attempt]:
         return [attempt for attempt in self.attempts if attempt.node == node]
 
@@ -270,7 +279,7 @@ class Call:
         if not (waiting := self._open()):
             return due
         if own := [attempt.heard_at for attempt in waiting if attempt.node == node]:
-            # Only a new connection can help. Socket buffers hide the progress of a slow upload.
+            # Only a new connection can help. A local proxy can hide the progress of an upload.
             wait_s = max(self.attempt_s * 2 ** (len(own) - 1), self.size_bytes / _COPY_BYTES_PER_S)
             due = max(
                 due, max(own) + max(self.attempt_s, min(wait_s, (self.deadline - max(own)) / 2))

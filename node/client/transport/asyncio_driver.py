@@ -12,7 +12,12 @@ from weakref import WeakSet
 
 from bitnexus.node.client.errors import UsageError
 from bitnexus.node.client.policy.messages import ReadError
-from bitnexus.node.client.transport.connector import MAX_IN_FLIGHT, NEXT_ADDRESS_S, Value
+from bitnexus.node.client.transport.connector import (
+    MAX_IN_FLIGHT,
+    NEXT_ADDRESS_S,
+    Value,
+    acknowledged_bytes,
+)
 from bitnexus.node.client.transport.http11 import READ_BYTES
 
 if TYPE_CHECKING:
@@ -42,6 +47,11 @@ class AsyncioStream:
         # StreamReader has no public way to check for unread data.
         has_unread = bool(vars(self._reader)["_buffer"])
         return not (has_unread or self._reader.at_eof() or self._writer.is_closing())
+
+    def acknowledged_bytes(self) -> int:
+        if self._writer.is_closing() or (own := self._writer.get_extra_info("socket")) is None:
+            return 0
+        return acknowledged_bytes(own)
 
     def close(self) -> None:
         self._writer.transport.abort()

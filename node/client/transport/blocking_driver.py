@@ -16,6 +16,7 @@ import queue
 import select
 import socket
 import time
+import weakref
 from math import inf
 from time import monotonic
 from types import coroutine
@@ -23,7 +24,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from bitnexus.node.client.lazy_imports import ssl
 from bitnexus.node.client.policy.messages import ReadError
-from bitnexus.node.client.transport.connector import MAX_IN_FLIGHT, NEXT_ADDRESS_S, Value
+from bitnexus.node.client.transport.connector import (
+    MAX_IN_FLIGHT,
+    NEXT_ADDRESS_S,
+    Value,
+    acknowledged_bytes,
+)
 from bitnexus.node.client.transport.http11 import READ_BYTES
 
 if TYPE_CHECKING:
@@ -112,6 +118,9 @@ class _SocketStream:
     async def is_quiet(self) -> bool:
         return not self._unsent and not _poll({self._descriptor: _READ}, 0)
 
+    def acknowledged_bytes(self) -> int:
+        return acknowledged_bytes(self._socket)
+
     def close(self) -> None:
         self._socket.close()
 
@@ -126,6 +135,17 @@ class _SocketStream:
             self._unsent = memoryview(b"")  # `read` returns an early response, or the failure
 
 
+class _Slot:
+    """The right to send one request. It replaces itself if a signal makes a call lose it."""
+
+    def __init__(self, free: queue.SimpleQueue[_Slot]) -> None:
+        self._free = weakref.ref(free)
+
+    def __del__(self) -> None:
+        if (free := self._free()) is not None:
+            free.put(_Slot(free))
+
+
 class BlockingDriver:
     """Any number of threads can use one driver, because each call has its own tasks."""
 
@@ -133,11 +153,11 @@ class BlockingDriver:
 
     def __init__(self) -> None:
         # Unlike a Semaphore, a SimpleQueue has no lock that Ctrl-C could leave locked.
-        self._slots: dict[bool, queue.SimpleQueue[None]] = {}
+        self._slots: dict[bool, queue.SimpleQueue[_Slot]] = {}
         for is_read in False, True:
-            self._slots[is_read] = queue.SimpleQueue()
+            free = self._slots[is_read] = queue.SimpleQueue()
             for _ in range(MAX_IN_FLIGHT):
-                self._slots[is_read].put(None)
+                free.put(_Slot(free))
 
     def check_use(self) -> None:
         pass
@@ -170,10 +190,10 @@ class BlockingDriver:
     async def acquire(self, timeout_s: float, *, is_read: bool) -> Callable[[], None] | None:
         slots = self._slots[is_read]
         try:
-            slots.get(timeout=max(0, min(timeout_s, 86_400)))
+            slot = slots.get(timeout=max(0, min(timeout_s, 86_400)))
         except queue.Empty:
             return None
-        return lambda: slots.put(None)
+        return lambda: slots.put(slot)
 
     async def compute(self, function: Callable[..., Value], *args: object) -> Value:
         return function(*args)

@@ -30,6 +30,8 @@ NEXT_ADDRESS_S: Final = 0.25
 """The Happy Eyeballs delay before the next address of a host is tried (RFC 8305)."""
 SHARED_S: Final = 1.0
 """Connections share an unanswered lookup for this long, which limits a hanging name's threads."""
+_BYTES_ACKED: Final = slice(120, 128)
+"""The position of `tcpi_bytes_acked` in Linux's `struct tcp_info`."""
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 """OpenSSL's error codes for a server that responds in plain HTTP instead of TLS."""
 
@@ -127,6 +129,20 @@ class Connector:
         if isinstance(lookup.answer, ConnectError):
             raise ConnectError(*lookup.answer.args)
         return lookup.answer
+
+
+def acknowledged_bytes(own: Any) -> int:  # noqa: ANN401 - each event loop has its socket type
+    """Return `tcpi_bytes_acked` of an open TCP socket on Linux, and otherwise 0."""
+    import socket
+
+    try:
+        if sys.platform == "linux":
+            info = own.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_ACKED.stop)
+            return int.from_bytes(info[_BYTES_ACKED], sys.byteorder)
+    except OSError as error:
+        if error.errno is None:  # a signal handler has raised it
+            raise
+    return 0
 
 
 def unpatched(module: str, name: str) -> Any:  # noqa: ANN401 - any attribute

@@ -27,7 +27,7 @@ _MAX_HEAD_BYTES: Final = 1 << 16
 _KEEP_ALIVE_S: Final = 60.0
 """The idle timeout. It is shorter than the server's, so that no request races with a close."""
 _PROGRESS_BYTES: Final = 1 << 10
-"""A slower trickle of a response does not count as progress."""
+"""A slower trickle of a request or a response does not count as progress."""
 _NO_BODY: Final = frozenset({204, 304})
 _FIRST_FINAL_STATUS: Final = 200
 _TLS_ALERT: Final = b"\x15\x03"
@@ -49,6 +49,9 @@ class Stream(Protocol):
     async def is_quiet(self) -> bool:
         """Return True if the connection is open and has no unread bytes."""
 
+    def acknowledged_bytes(self) -> int:
+        """Return the number of bytes that the peer has received, or 0 if it is unknown."""
+
     def close(self) -> None:
         """Close the connection immediately."""
 
@@ -66,6 +69,15 @@ class Connection:
         """The unread size of the body or of its current chunk."""
         self._is_chunked = False
         self._may_stay = False
+        self._acknowledged_bytes, self._checked_at = 0, -inf
+
+    def check_upload(self, attempt: Attempt) -> None:
+        """Record the request's progress in `attempt`, with the time of the previous check."""
+        count = self.stream.acknowledged_bytes()
+        if count >= self._acknowledged_bytes + _PROGRESS_BYTES:
+            attempt.heard_at = max(attempt.heard_at, self._checked_at)
+            self._acknowledged_bytes = count
+        self._checked_at = monotonic()
 
     async def send(self, request: bytes) -> tuple[int, dict[str, str]]:
         """Send a request, and return the status and the headers of its response."""

@@ -51,6 +51,8 @@ if TYPE_CHECKING:
 TICK_S: Final = 0.1
 """A waiting call checks this often for a failure of its node, a close and a pending signal."""
 _HEAD_BYTES: Final = 512
+_UPLOAD_BYTES: Final = 16 << 10
+"""The size above which the client checks the progress of a request."""
 _QUEUE_RESERVE: Final = 0.1
 """A queued call ends with this share of its timeout left, because a late write may stay unknown."""
 _STREAMING: Final = 200
@@ -139,6 +141,9 @@ class HttpTransport:
         running: dict[Any, Attempt] = {}
         try:
             while True:
+                for attempt in running.values():
+                    if attempt.check_upload:
+                        attempt.check_upload(attempt)
                 pause_s = call.pause_s(now := monotonic())
                 if self.pool.is_closed:
                     raise UnavailableError("the client is closed")
@@ -184,6 +189,7 @@ class HttpTransport:
             if call is not None and not call.send(attempt):
                 raise ConnectError("another attempt has sent the request")
             attempt.awaited = "the response"
+            attempt.check_upload = connection.check_upload if len(data) > _UPLOAD_BYTES else None
             status, headers = await connection.send(data)
             if streams is not None and status == _STREAMING:
                 streams.append(connection)
@@ -193,6 +199,7 @@ class HttpTransport:
             if is_sound := is_expected(response, request, request_id):
                 self.pool.release(connection)
         finally:
+            attempt.check_upload = None
             if not is_sound:
                 self.pool.discard(connection)
         if call is not None:
@@ -228,7 +235,7 @@ class HttpTransport:
 
     async def _guard(self, call: Call, attempt: Attempt, work: Work) -> Response | Failure:
         for trace in call.traces:
-            trace.attempts.append(attempt)
+            trace.add(attempt)
         for earlier in call.attempts[:-1]:
             if earlier.node == attempt.node and earlier.ended == inf:
                 self.pool.close_idle(attempt.url, earlier.began)

@@ -171,9 +171,9 @@ add(
 )
 DOWNLOAD = {"response_bytes": 1_000_000}
 for addresses in 1, 3:
-    for calls, size, limit in (1, 500_000, 1), (8, 75_000, 4), (1000, 300, 20):
+    for calls, size, limit in (1, 500_000, 0), (1, 1_000_000, 0), (8, 75_000, 4), (1000, 300, 20):
         add(
-            f"{calls} slow uploads to {addresses} addresses have few copies",
+            f"{calls} slow uploads of {size} bytes to {addresses} addresses have few copies",
             step(calls=calls, sent_bytes=size, holds=copies(limit), **SLOW_LINK),
             addresses=addresses,
         )
@@ -224,6 +224,11 @@ for name, state, options in [
         "an overlapped attempt may be recorded",
         until(1, CUT_OFF, until(6, FROZEN, FORBIDS)),
         {"timeout_s": 12, "errors": ("unknown",)},
+    ),
+    (
+        "an attempt before a long outage may be recorded",
+        until(1, DOWN, until(3, refuses(503, "unknown"), until(99, DOWN, FORBIDS))),
+        {"timeout_s": 120, "errors": ("unknown",)},
     ),
 ]:
     add(

@@ -1,20 +1,31 @@
 """`Ledger` runs each call in the caller's thread, also through failures, signals and forks."""
 
+import asyncio
 import json
 import signal
 import socket
 import ssl
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from types import SimpleNamespace
 
 import pytest
 
-from bitnexus import Ledger, NewTransaction, RejectedError, UnavailableError, UnknownOutcomeError
+from bitnexus import (
+    Ledger,
+    LedgerClient,
+    NewTransaction,
+    RejectedError,
+    UnavailableError,
+    UnknownOutcomeError,
+)
 from bitnexus.cluster.bench.secure_loads import write_certificates
+from bitnexus.node.client import tracing
 from bitnexus.node.client.policy import failover
-from bitnexus.node.client.transport import blocking_driver
+from bitnexus.node.client.transport import blocking_driver, http11
 from tests.node.access_stage import CERTIFICATE
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FIRST, node_after
@@ -126,6 +137,29 @@ def test_small_and_large_calls_use_one_connection(ledger, node):
     assert 1 == len(set(node.ports))
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs TCP_INFO")
+@pytest.mark.parametrize("is_blocking", [True, False])
+def test_both_drivers_report_the_progress_of_an_upload(node, monkeypatch, is_blocking):
+    checked, news = threading.Event(), LARGE[:10]
+
+    def check_upload(connection, _attempt):
+        if 70_000 < connection.stream.acknowledged_bytes() < 90_000:
+            checked.set()
+
+    async def record():
+        async with LedgerClient(node.url) as client:
+            await client.record_transactions(news)
+
+    monkeypatch.setattr(http11.Connection, "check_upload", check_upload)
+    node.script = [lambda handler: handler.accept(lambda: checked.wait(DEADLINE_S))]
+    if is_blocking:
+        with Ledger(node.url) as ledger:
+            ledger.record_transactions(news)
+    else:
+        asyncio.run(record())
+    assert checked.is_set()
+
+
 NO_THREADS = """
 import sys, threading
 from bitnexus import Ledger
@@ -216,6 +250,37 @@ def test_the_timeout_of_a_signal_handler_reaches_the_caller(ledger, other, monke
     with pytest.raises(TimeoutError, match="alarm"):
         pay(ledger)
     assert [] == other.seen
+
+
+def test_a_signal_at_the_start_of_a_call_ends_its_trace(other, monkeypatch):
+    current = tracing._current
+
+    def set_and_interrupt(call):
+        current.set(call)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(
+        tracing, "_current", SimpleNamespace(get=current.get, set=set_and_interrupt)
+    )
+    with Ledger(other.url) as ledger, pytest.raises(KeyboardInterrupt):
+        pay(ledger)
+    assert () == tracing.current_traces()
+
+
+def test_a_signal_after_the_queue_does_not_use_up_a_slot(other, monkeypatch):
+    acquire = blocking_driver.BlockingDriver.acquire
+
+    async def acquire_and_interrupt(*args, **kwargs):
+        await acquire(*args, **kwargs)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(blocking_driver, "MAX_IN_FLIGHT", 1)
+    with Ledger(other.url) as ledger:
+        with monkeypatch.context() as patch:
+            patch.setattr(blocking_driver.BlockingDriver, "acquire", acquire_and_interrupt)
+            with pytest.raises(KeyboardInterrupt):
+                pay(ledger)
+        assert pay(ledger).id == other.seen[0]["id"]
 
 
 def test_another_thread_calls_and_closes_during_a_call(ledger, node):

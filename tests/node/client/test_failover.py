@@ -251,6 +251,16 @@ def test_a_timeout_doubles_the_limit_of_the_next_attempt_at_that_node():
     assert [5, 10, 20, 40, 40] == [call.start(100 * number).limit_s for number in range(5)]
 
 
+def test_a_call_without_a_deadline_keeps_only_the_attempts_that_matter():
+    call, refused = new_call(2, timeout_s=1e9), Failure("refused", may_be_recorded=False)
+    fail_at(call, 0, refused)
+    fail_at(call, 1, failure(503, "unavailable", "9999"))
+    fail_at(call, 2, failure(503, "unknown"))
+    assert {0} == {fail_at(call, now, refused) for now in range(3, 300)}
+    assert len(call.attempts) < 2 * failover.KEPT_ATTEMPTS
+    assert call.may_be_recorded
+
+
 def test_a_late_failure_does_not_lead_back():
     nodes = new_call(3).nodes
     for now, (failed, expected) in enumerate([(0, 1), (1, 2), (0, 2), (2, 1)]):
