@@ -180,6 +180,7 @@ class HttpTransport:
         """
         if attempt.url not in self.pin.checked and request is not _READ_CLUSTER:
             await self._check_cluster(attempt)
+            attempt.heard_at = monotonic()
         url, incarnation = attempt.url, self.pin.incarnation
         connection, is_sound = await self.pool.acquire(attempt), False
         try:
