@@ -17,10 +17,11 @@ def objects_in(part, seen):
     """Yield every JSON object in a part of the document, and follow its references."""
     if isinstance(part, dict):
         yield part
-        name = part.get("$ref", "").rpartition("/")[2]
-        if name and name not in seen:
-            seen.add(name)
-            yield from objects_in(SCHEMAS[name], seen)
+        reference = part.get("$ref")
+        if reference and reference not in seen:
+            seen.add(reference)
+            section, name = reference.split("/")[-2:]
+            yield from objects_in(DOCUMENT["components"][section][name], seen)
         part = list(part.values())
     for one in part if isinstance(part, list) else ():
         yield from objects_in(one, seen)
