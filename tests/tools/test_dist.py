@@ -20,11 +20,11 @@ STORAGE_FAULTS = """
 name = "disk"
 story = "A sync fails, and then the power."
 nodes = 1
-duration_s = 2
+duration_s = 3
 quiet_s = 1
 postgres = false
 workload = [{kind = "registers", clients = 1}]
-fault = [{kind = "failed-sync", at_s = 0, for_s = 0.2}, {kind = "power-cut", at_s = 1.5, for_s = 0}]
+fault = [{kind = "failed-sync", at_s = 1, for_s = 0.2}, {kind = "power-cut", at_s = 2.5, for_s = 0}]
 """
 
 
