@@ -89,6 +89,7 @@ async def test_when_every_node_was_tried_the_client_backs_off():
         ScriptedNode(UNKNOWN, UNKNOWN, committed) as second,
     ):
         async with LedgerClient([first.url, second.url]) as client:
+            client._session.http.nodes.random = lambda: 1  # jitter could reorder the nodes
             pauses = watch_pauses(client)
             await record(client)
         assert pauses
