@@ -34,7 +34,6 @@ FREEZES = {
     "Forced reversal": ("ada:wallet", "all"),
     "Currency exchange": ("ada:wallet", "debits"),
     "Trades between two holds": ("bank", "debits"),
-    "Capture with a tip": ("hotel", "all"),
     "Capture after expiry": ("hotel", "all"),
     "Waterfall": ("loan:transit", "debits"),
     "Budget for tiny charges": ("bank", "debits"),
@@ -234,9 +233,16 @@ def test_an_exchange_moves_both_currencies_or_neither(memory_ledger):
 
 
 def test_a_tip_that_the_wallet_lacks_leaves_the_bill_reserved(memory_ledger):
-    application = Application(memory_ledger, "Capture with a tip")
-    spend = partial(memory_ledger.transfer, "ada:wallet", "bank", currency="EUR", up_to="all")
-    assert "insufficient_funds" == reason_of(application.run, 0, spend, {"atomic"})
+    Application(memory_ledger, "Payout")
+    memory_ledger.transfer("ada:wallet", "hotel", "40.00", "EUR", hold_s=DAY_S, id="dinner-2")
+    memory_ledger.transfer("ada:wallet", "bank", currency="EUR", up_to="all")
+
+    def capture_with_tip():
+        with memory_ledger.atomic() as group:
+            group.increase("dinner-2", amount="6.00")
+            group.capture("dinner-2", amount="46.00")
+
+    assert "insufficient_funds" == reason_of(capture_with_tip)
     assert 40 == memory_ledger.capture("dinner-2").postings[-1].amount
 
 

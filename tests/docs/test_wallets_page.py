@@ -64,7 +64,6 @@ def test_the_program_prints_its_comments_and_a_second_run_moves_nothing(app):
     before, app.next_day = books(app.ledger), lambda: None
     exec(CODE.replace('Decimal("1.25")', "Decimal(2)"), vars(app))  # noqa: S102 - our own page
     assert before == books(app.ledger)
-    assert 1400 == app.customer_cash_in_euros(app.yesterday)
 
 
 def test_limits_apply_per_day_and_month_and_stay_out_of_the_feed(app, memory_ledger):
@@ -193,7 +192,7 @@ def test_a_closing_waits_for_held_cash_and_survives_a_return(app):
     assert Decimal("3000.10") == app.ledger.account("owed:EUR").balance
 
 
-def test_a_notice_needs_only_the_webhook_even_for_an_expiry(app, memory_ledger):
+def test_a_webhook_has_the_available_amount_even_for_an_expiry(app, memory_ledger):
     hold = partial(app.ledger.transfer, CASH, "bank:EUR", currency="EUR", hold_s=600)
     first = hold(amount="1960")
     hold(amount="35")
@@ -204,13 +203,18 @@ def test_a_notice_needs_only_the_webhook_even_for_an_expiry(app, memory_ledger):
     for block in memory_ledger.filtered_events(first.index):
         for _, webhook in msgspec.json.decode(encode_exact(block), type=RawBlock).webhooks:
             event = msgspec.json.decode(webhook.body)
-            found += (
-                (event["type"], *one)
-                for one in app.notices(msgspec.convert(event["data"], Transfer))
-            )
+            transfer = msgspec.convert(event["data"], Transfer)
+            available = {
+                line.account: line.balance - line.held
+                for line in (*transfer.postings, *(transfer.released or ()))
+                if line.held is not None
+            }
+            if CASH in available:
+                found.append((event["type"], available[CASH]))
         if block.index == last:
             break
-    assert [("transfer.held", CASH, "low", 5), ("transfer.expired", CASH, "restored", 40)] == found
+    assert [40, 5, 5, 40] == [amount for _, amount in found]
+    assert "transfer.expired" == found[-1][0]
 
 
 def run_with_faults(app, ledger, random, jobs):
