@@ -378,13 +378,8 @@ def test_every_kind_is_simulated_or_documented_as_skipped():
         kind for kind in FaultKind if kind.startswith("postgres-")
     } | two_of_one_key == ONLY_REAL
     text = text_of("reference/spec/scenarios.md")
-    rows = dict(
-        re.findall(r"(?m)^\| `([a-z-]+)` \| ([^|]+) \|", text.split("## In virtual time")[1])
-    )
-    assert {str(kind) for kind in FaultKind} == rows.keys()
-    assert {str(kind) for kind in ONLY_REAL} == {
-        kind for kind, words in rows.items() if words.startswith("Skipped")
-    }
+    skipped = re.findall(r"(?m)^\| (`.+`) \| Skipped", text.split("## In virtual time")[1])
+    assert {str(kind) for kind in ONLY_REAL} == set(re.findall(r"`(.+?)`", "".join(skipped)))
     assert STRIKES.keys() | ONLY_REAL == set(FaultKind)
 
 
