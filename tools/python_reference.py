@@ -6,12 +6,13 @@ import ast
 import inspect
 import re
 import sys
-from contextlib import suppress
+from collections import Counter
+from dataclasses import is_dataclass
 from enum import Enum
 from functools import cache
 from importlib import import_module
 from itertools import pairwise
-from types import UnionType
+from types import FunctionType, UnionType
 from typing import (
     TYPE_CHECKING,
     Annotated,
@@ -28,9 +29,11 @@ import bitnexus.testing
 from tools.public_api import public_parameters
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Collection, Iterator, Mapping
 
 _WIDTH: Final = 88
+_COMMON: Final = 4
+"""The type of a keyword argument that this many methods of `Ledger` share is stated once."""
 _NAME: Final = re.compile(r"(?<![\w.'])[A-Z]\w+")
 """Matches a name in an annotation that can be a type alias."""
 _NODE_MEMBERS: Final = (
@@ -43,8 +46,12 @@ _NODE_MEMBERS: Final = (
 """The public members of `Node`. Its other members serve the HTTP handlers."""
 
 
-def paragraphs() -> Iterator[str]:
-    """Yield the paragraphs of `docs/reference/python.md`."""
+def paragraphs(field_texts: Mapping[str, Collection[str]]) -> Iterator[str]:
+    """Yield the paragraphs of `docs/reference/python.md`.
+
+    `field_texts` has the field descriptions of each schema in routes.md. A class with the name of
+    a schema links to these descriptions instead of repeating them.
+    """
     yield "# Python"
     yield (
         "This page lists the names that `bitnexus` and `bitnexus.testing` export. "
@@ -53,17 +60,27 @@ def paragraphs() -> Iterator[str]:
         "A default of `...` is not a literal. If the argument's type includes `Unchanged`, omit "
         "the argument to keep the current value."
     )
-    sections: dict[str, list[str]] = {
-        name: [] for name in ("Clients", "Functions", "Types", "Errors", "Testing")
+    yield "## Common arguments"
+    yield "A keyword argument that a signature shows without a type has this type:"
+    yield "\n".join(f"- `{name}: {hint}`" for name, hint in sorted(_common_arguments().items()))
+    described: dict[str, str] = {}
+    sections: dict[str, dict[str, object]] = {
+        name: {} for name in ("Clients", "Functions", "Types", "Errors", "Testing")
     }
     for module in (bitnexus, bitnexus.testing):
         for name in sorted(module.__all__):
             value = getattr(module, name)
-            section = _section(value) if module is bitnexus else "Testing"
-            sections[section] += [f"### {name}", *_describe(name, value)]
-    for section, parts in sections.items():
+            sections[_section(value) if module is bitnexus else "Testing"][name] = value
+    for section, values in sections.items():
         yield f"## {section}"
-        yield from parts
+        for name, value in values.items():
+            yield f"### {name}"
+            if inspect.isclass(value):
+                yield from _class(value)
+                yield from _attributes(value, field_texts.get(name, ()))
+                yield from _methods(value, described)
+            else:
+                yield from _describe(name, value)
 
 
 def _section(value: object) -> str:
@@ -75,9 +92,7 @@ def _section(value: object) -> str:
 
 
 def _describe(name: str, value: object) -> Iterator[str]:
-    if inspect.isclass(value):
-        yield from _class(value)
-    elif inspect.isfunction(value):
+    if inspect.isfunction(value):
         yield from (_call(name, value), _doc(value.__doc__))
     elif choices := get_args(value):
         yield f"One of {', '.join(f'`{one}`' for one in choices)}."
@@ -86,43 +101,91 @@ def _describe(name: str, value: object) -> Iterator[str]:
 
 
 def _class(kind: type) -> Iterator[str]:
-    exported = [one for one in kind.__mro__[1:] if one.__name__ in dir(bitnexus)]
-    inherited = {base for one in exported for base in one.__mro__}
-    own = [one for one in kind.__mro__ if one not in inherited and "bitnexus" in one.__module__]
+    """Yield a class's constructor, docstring and base class."""
+    own = _own_classes(kind)
     constructor = next((vars(one)["__init__"] for one in own if "__init__" in vars(one)), None)
-    if inspect.isfunction(constructor) and constructor.__module__.startswith("bitnexus"):
-        yield _signature(kind.__name__, constructor, "")
+    if inspect.isfunction(constructor) and _is_handwritten(constructor):
+        yield _signature(kind.__name__, constructor, "", {})
         yield from (_doc(kind.__doc__), _doc(constructor.__doc__))
     else:
         yield _doc(kind.__doc__)
-    if exported:
+    if exported := _exported_bases(kind):
         yield f"Extends [`{exported[0].__name__}`](#{exported[0].__name__.lower()})."
     if issubclass(kind, Enum):
         yield f"Members: {', '.join(f'`{one.name}`' for one in kind)}."
-    fields = dict(field for one in reversed(own) for field in _fields(one))
-    yield "\n".join(line for name, line in fields.items() if _is_listed(kind, name))
-    names = sorted({name for one in own for name in vars(one) if _is_listed(kind, name)})
-    repeated = {name: line for name in names if (line := _difference(kind, name))}
-    if repeated:
-        yield "These methods take the arguments of the methods of `Ledger`:"
-        yield "\n".join(repeated.values())
-    for name in names:
-        member = getattr(kind, name)
-        if name in repeated:
-            continue
+
+
+def _is_handwritten(function: FunctionType) -> bool:
+    """Return False for the constructor of a dataclass or a protocol."""
+    return (
+        function.__module__.startswith("bitnexus") and function.__code__.co_filename != "<string>"
+    )
+
+
+def _attributes(kind: type, schema_texts: Collection[str]) -> Iterator[str]:
+    """Yield the list of a class's fields and properties."""
+    fields = {
+        name: (hint, note)
+        for one in reversed(_own_classes(kind))
+        for name, hint, note in _fields(one)
+        if _is_listed(kind, name)
+    }
+    linked = {name for name, (_, note) in fields.items() if f"{note}." in schema_texts}
+    if linked:
+        yield f"Fields ([descriptions](routes.md#{kind.__name__.lower()})):"
+    lines = [
+        f"- `{name}: {hint}` {'' if name in linked else note}".rstrip()
+        for name, (hint, note) in fields.items()
+    ]
+    for name, member in _members(kind).items():
         if isinstance(member, property):
-            yield from (f"#### {kind.__name__}.{name}", _doc(member.__doc__))
-        elif inspect.isfunction(member) or inspect.ismethod(member):
-            call = _call(name, member)
-            yield f"#### {kind.__name__}.{name}"
-            yield (
-                re.sub("Async(?=Iterator|Generator)", "", call) if kind is bitnexus.Ledger else call
-            )
-            yield _doc(member.__doc__)
+            lines.append(f"- `{name}` (property): {' '.join(_doc(member.__doc__).split())}")
+    yield "\n".join(lines)
+
+
+def _methods(kind: type, described: dict[str, str]) -> Iterator[str]:
+    """Yield a class's methods. `described` maps the text of each earlier method to its heading."""
+    repeated, own = [], []
+    for name, member in _members(kind).items():
+        if not (inspect.isfunction(member) or inspect.ismethod(member)):
+            continue
+        call = _call(name, member)
+        if kind is bitnexus.Ledger:
+            call = re.sub("Async(?=Iterator|Generator)", "", call)
+        heading, text = f"{kind.__name__}.{name}", f"{call}\n\n{_doc(member.__doc__)}".strip()
+        if link := _difference(kind, name):
+            repeated.append(link)
+        elif text in described:
+            repeated.append(_method_link(described[text]))
+        else:
+            described[text] = heading
+            own += [f"#### {heading}", text]
+    if repeated:
+        yield f"It also has these methods, with the same arguments: {', '.join(repeated)}."
+    yield from own
+
+
+def _members(kind: type) -> dict[str, object]:
+    names = {name for one in _own_classes(kind) for name in vars(one) if _is_listed(kind, name)}
+    return {name: getattr(kind, name) for name in sorted(names)}
+
+
+def _exported_bases(kind: type) -> list[type]:
+    return [one for one in kind.__mro__[1:] if one.__name__ in dir(bitnexus)]
+
+
+def _own_classes(kind: type) -> list[type]:
+    """Return the class and the private base classes whose members no other heading describes."""
+    inherited = {base for one in _exported_bases(kind) for base in one.__mro__}
+    return [one for one in kind.__mro__ if one not in inherited and "bitnexus" in one.__module__]
+
+
+def _method_link(heading: str) -> str:
+    return f"[`{heading}`](#{heading.lower().replace('.', '')})"
 
 
 def _difference(kind: type, name: str) -> str | None:
-    """Return a list item with a method's differences, if it has the docstring of `Ledger`'s."""
+    """Return a link to `Ledger`'s method and the differences, if both have one docstring."""
     member, model = getattr(kind, name), getattr(bitnexus.Ledger, name, None)
     if kind is bitnexus.Ledger or not inspect.isfunction(member) or model is None:
         return None
@@ -130,9 +193,9 @@ def _difference(kind: type, name: str) -> str | None:
     modelled = [parameter.name for parameter in public_parameters(model)]
     if member.__doc__ != model.__doc__ or not set(own) <= set(modelled):
         return None
-    line = f"- [`{name}`](#ledger{name})"
+    link = _method_link(f"Ledger.{name}")
     lacking = [f"`{parameter}`" for parameter in modelled if parameter not in own]
-    return f"{line}, without {', '.join(lacking)}" if lacking else line
+    return f"{link} (without {', '.join(lacking)})" if lacking else link
 
 
 def _is_listed(kind: type, name: str) -> bool:
@@ -144,20 +207,22 @@ def _is_listed(kind: type, name: str) -> bool:
     return not name.startswith("_") and not is_repeated
 
 
-def _fields(kind: type) -> Iterator[tuple[str, str]]:
-    """Yield the name and the list item of each annotated attribute, with its docstring."""
+def _fields(kind: type) -> Iterator[tuple[str, str, str]]:
+    """Yield the name, the type and the description of each annotated attribute."""
     names = vars(sys.modules[kind.__module__])
     for one, following in pairwise([*_classes(kind.__module__)[kind.__name__].body, None]):
         if isinstance(one, ast.AnnAssign):
             name = ast.unparse(one.target)
             text = ast.literal_eval(following.value) if isinstance(following, ast.Expr) else ""
-            shown, notes = ast.unparse(one.annotation), [_doc(text)]
-            with suppress(NameError):  # the module imports the type only for type checkers
-                holder = type("Holder", (), {"__annotations__": {name: shown}})
-                hints = get_type_hints(holder, names, include_extras=True)
-                shown = _type(hints[name], notes)
-            note = " ".join(max(notes, key=bool).split())
-            yield name, f"- `{name}: {shown}` {note}".rstrip()
+            annotation, notes = ast.unparse(one.annotation), [_doc(text)]
+            holder = type("Holder", (), {"__annotations__": {name: annotation}})
+            try:
+                shown = _type(get_type_hints(holder, names, include_extras=True)[name], notes)
+            except NameError:  # the module imports the type only for type checkers
+                shown = _expand(annotation, kind.__module__)
+            if is_dataclass(kind) and isinstance(one.value, ast.Constant):
+                shown += f" = {ast.unparse(one.value)}"
+            yield name, shown, " ".join(max(notes, key=bool).split())
 
 
 def _type(hint: Any, notes: list[str]) -> str:  # noqa: ANN401 - any annotation
@@ -187,14 +252,18 @@ def _tree(module: str) -> ast.Module:
 def _call(name: str, function: Any) -> str:  # noqa: ANN401 - a function or a method
     prefix = "await " if inspect.iscoroutinefunction(function) else ""
     returned = _expand(inspect.signature(function).return_annotation, _module_of(function))
-    return _signature(prefix + name, function, f" -> {returned}")
+    return _signature(prefix + name, function, f" -> {returned}", _common_arguments())
 
 
-def _signature(name: str, function: Any, suffix: str) -> str:  # noqa: ANN401 - as in `_call`
+def _signature(
+    name: str, function: Callable[..., object], suffix: str, common: Mapping[str, str]
+) -> str:
     """Return a code block with the typed parameters, on one line or else on a line each."""
     parameters = list(public_parameters(function))
     bare = [each.replace(annotation=each.empty, default=each.empty) for each in parameters]
-    typed = {each.name: _type_and_default(each, _module_of(function)) for each in parameters}
+    typed = {
+        each.name: _type_and_default(each, _module_of(function), common) for each in parameters
+    }
     words = str(inspect.Signature(bare))[1:-1].split(", ")  # includes `*` and `/`
     shown = [word + typed.get(word.lstrip("*"), "") for word in words]
     text = f"{name}({', '.join(shown)}){suffix}"
@@ -204,15 +273,35 @@ def _signature(name: str, function: Any, suffix: str) -> str:  # noqa: ANN401 - 
     return f"```text\n{text}\n```"
 
 
-def _type_and_default(parameter: inspect.Parameter, module: str) -> str:
+def _type_and_default(parameter: inspect.Parameter, module: str, common: Mapping[str, str]) -> str:
+    hint = _hint(parameter, module)
+    if parameter.default is parameter.empty:
+        return f": {hint}" if hint else ""
+    default = "..." if parameter.default is ... else repr(parameter.default)
+    if parameter.kind is parameter.KEYWORD_ONLY and hint == common.get(parameter.name):
+        return f"={default}"
+    return f": {hint} = {default}" if hint else f" = {default}"
+
+
+def _hint(parameter: inspect.Parameter, module: str) -> str:
     hint = parameter.annotation
     if isinstance(hint, ForwardRef):  # a key of a TypedDict, which can be in another module
-        text = f": {_expand(hint.__forward_arg__, str(hint.__forward_module__))}"
-    else:
-        text = "" if hint is parameter.empty else f": {_expand(hint, module)}"
-    if parameter.default is parameter.empty:
-        return text
-    return f"{text} = {'...' if parameter.default is ... else repr(parameter.default)}"
+        return _expand(hint.__forward_arg__, str(hint.__forward_module__))
+    return "" if hint is parameter.empty else _expand(hint, module)
+
+
+@cache
+def _common_arguments() -> dict[str, str]:
+    """Return the type of each keyword argument that many methods of `Ledger` share."""
+    counts = Counter(
+        (parameter.name, _hint(parameter, _module_of(method)))
+        for method in _members(bitnexus.Ledger).values()
+        if inspect.isfunction(method)
+        for parameter in public_parameters(method)
+        if parameter.kind is parameter.KEYWORD_ONLY
+    )
+    rarest_first = reversed(counts.most_common())
+    return {name: hint for (name, hint), count in rarest_first if count >= _COMMON}
 
 
 def _module_of(function: Any) -> str:  # noqa: ANN401 - as in `_call`

@@ -1,10 +1,14 @@
 """The generated pages in docs/reference/ and the TypeScript types are up to date."""
 
 import ast
+import json
 import re
 
 import bitnexus
+from bitnexus.node.api.openapi import make_document
+from bitnexus.node.api.routes import ROUTES
 from tools import typescript_types
+from tools.public_api import all_commands
 from tools.reference import COMMAND, DIRECTORY, pages
 
 
@@ -39,5 +43,42 @@ def test_the_python_reference_has_the_type_of_every_argument():
         if isinstance(node, ast.arg)
     ]
     assert len(arguments) > len(signatures)
-    assert [] == [(function, node.arg) for function, node in arguments if node.annotation is None]
-    assert [] == re.findall(r"\w+(?<!Path)Like\b|Unpack\[", "".join(signatures))
+    section = page.partition("## Common arguments")[2].partition("\n## ")[0]
+    common = re.findall(r"(?m)^- `(\w+): .+`$", section)
+    untyped = [(function, node.arg) for function, node in arguments if node.annotation is None]
+    assert [] == [(function, name) for function, name in untyped if name not in common]
+    assert [] == re.findall(r"\w+(?<!Path)Like\b|Unpack\[", "".join([*signatures, section]))
+
+
+def plain(text):
+    return " ".join(text.replace("\\", "").split()).rstrip(".")
+
+
+def descriptions(part):
+    if isinstance(part, dict):
+        if isinstance(part.get("description"), str):
+            yield part["description"]
+        part = [value for key, value in part.items() if key != "headers"]
+    for child in part if isinstance(part, list) else ():
+        yield from descriptions(child)
+
+
+def test_the_command_reference_has_every_help_text():
+    page = plain((DIRECTORY / "commands.md").read_text("utf-8"))
+    helps = [
+        one.help
+        for _, command in all_commands()
+        for one in (command, *command.params)
+        if "--json" not in getattr(one, "opts", ())
+    ]
+    assert [] == [text for text in helps if plain(text) not in page]
+
+
+def test_the_route_reference_has_every_description():
+    page = plain((DIRECTORY / "routes.md").read_text("utf-8")).replace("`", "")
+    document = json.loads(make_document(ROUTES, version=""))
+    texts = set(descriptions([document["paths"], document["components"]["schemas"]]))
+    lists_of_values = {text for text in texts if re.fullmatch(r"(\w+, )+\w+ or \w+", text)}
+    assert [] == [
+        text for text in texts - lists_of_values if plain(text).replace("`", "") not in page
+    ]
