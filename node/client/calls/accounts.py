@@ -16,7 +16,7 @@ from bitnexus.node.client.policy.urls import quote
 from bitnexus.node.protocol.account_types import Account, AccountPage
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Awaitable, Iterable, Sequence
 
     from bitnexus.node.client.calls.session import Session
     from bitnexus.node.client.policy.failover import Call
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 ACCOUNTS: Final = LEDGER_PATH + "accounts"
 MAX_NAMES_BYTES: Final = 4000
 """The space for `names` in a query, which a node limits to 4,096 bytes."""
+_NEWEST: Final = frozenset({"consistency", "min_index"})
 _TOO_LARGE: Final = 413
 
 
@@ -40,18 +41,21 @@ class AccountReader:
             for has_min_index in (False, True)  # reads that wait for a block must not delay others
         }
 
-    async def account(
-        self, name: str, query: dict[str, str], *, may_share: bool = False
-    ) -> Account:
+    def account(self, name: str, query: dict[str, str]) -> Awaitable[Account]:
         """Return one account. Only a valid read of the newest state may share a request."""
-        request = Request(
-            "GET", f"{ACCOUNTS}/{path_segment(name)}", None, query, is_timed=True, subjects=[name]
-        )
-        kind = query.get("consistency", ""), query.get("min_index", "0") != "0"
-        if may_share and (coalescer := self._coalescers.get(kind)):
-            size_bytes = 3 * (len(msgspec.json.encode(name)) + 1)  # percent-encoded, in an array
-            return await coalescer.call(request, size_bytes, self._session.call())
-        return await self._read_one(request, self._session.call())
+        path, call = f"{ACCOUNTS}/{path_segment(name)}", self._session.call()
+        request = Request("GET", path, None, query, is_timed=True, subjects=[name])
+        if (
+            self._session.transport.shares_requests
+            and type(name) is str
+            and query.keys() <= _NEWEST
+        ):
+            consistency, min_index = query.get("consistency", ""), query.get("min_index", "0")
+            coalescer = self._coalescers.get((consistency, min_index != "0"))
+            if coalescer and min_index.isascii() and min_index.isdigit():
+                size_bytes = 3 * (len(msgspec.json.encode(name)) + 1)  # percent-encoded, in a list
+                return coalescer.call(request, size_bytes, call)
+        return self._read_one(request, call)
 
     async def by_names(self, names: Iterable[str], query: dict[str, str]) -> dict[str, Account]:
         """Return the accounts that exist and may be read, all as of one block."""
@@ -94,7 +98,7 @@ class AccountReader:
         return msgspec.structs.replace(page, accounts=accounts, read_index=index)
 
     async def _read_one(self, request: Request, call: Call) -> Account:
-        return decode_body(await self._session.send(request, call), Account)
+        return decode_body(await self._session.transport.exchange(request, call), Account)
 
     async def _read_many(self, reads: Sequence[Request], call: Call) -> Sequence[Account | None]:
         """Read accounts with the same consistency. A read that the page cannot serve is sent alone.
@@ -102,13 +106,11 @@ class AccountReader:
         The page omits missing and forbidden accounts. The request has no `min_index`, so that one
         read never makes the others wait for a block.
         """
-        names, consistency = (
-            [read.subjects[0] for read in reads],
-            reads[0].parameters["consistency"],
-        )
+        names = [read.subjects[0] for read in reads]
+        consistency = reads[0].parameters["consistency"]
         query = {"names": msgspec.json.encode(names).decode(), "consistency": consistency}
         request = Request("GET", ACCOUNTS, None, query, is_timed=True, subjects=[*names, None])
-        page = decode_body(await self._session.send(request, call), AccountPage)
+        page = decode_body(await self._session.transport.exchange(request, call), AccountPage)
         left = page.accounts[::-1]
         found = [left.pop() if left and left[-1].account == name else None for name in names]
         return [

@@ -20,7 +20,7 @@ from bitnexus.node.client.errors import (
     UsageError,
 )
 from bitnexus.node.client.policy import failover
-from bitnexus.node.client.policy.messages import OK, ReadError, Request, Response
+from bitnexus.node.client.policy.messages import ReadError, Request, Response
 from bitnexus.node.client.policy.outcomes import RETRIED, kind_of, may_hide_outcome, problem_of
 from bitnexus.node.client.policy.urls import origin_of
 from bitnexus.node.protocol.problem_kinds import ProblemKind
@@ -50,17 +50,17 @@ async def make_change(http: HttpTransport, request: Request, call: failover.Call
     call.is_idempotent, call.attempt_s = False, failover.SILENCE_S
     responses: list[Response] = []
 
-    async def work(attempt: failover.Attempt) -> Response | failover.Failure:
+    async def work(attempt: failover.Attempt) -> Response:
         try:
             responses.append(response := await _follow(http, request, attempt, call))
         except ReadError as error:
             if attempt.effect is failover.Effect.UNKNOWN:
                 raise UnknownChangeFateError(f"{_UNKNOWN}: {attempt.url}: {error}") from error
             raise
-        return _failure_in(response) or response
+        return response
 
     try:
-        return await http.run(call, work)
+        return await http.run(call, work, _failure_in)
     except UnavailableError as error:
         if call.may_be_recorded:
             raise UnknownChangeFateError(f"{_UNKNOWN}: {error}") from error
@@ -90,8 +90,6 @@ async def _follow(
 
 def _failure_in(response: Response) -> failover.Failure | None:
     """Return a failure if a retry is safe and may succeed. Raises UnknownChangeFateError."""
-    if response.status_code in OK:
-        return None
     problem = problem_of(response)
     if problem.status == _REDIRECT:
         advice = "but a different node responds at that address; pass the leader's URL with --node"

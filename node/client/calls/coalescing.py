@@ -93,10 +93,13 @@ class Coalescer(Generic[Item, Result]):
         self._tasks: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
 
-    async def call(self, item: Item, size_bytes: int, call: Call) -> Result:
+    def call(self, item: Item, size_bytes: int, call: Call) -> Awaitable[Result]:
         """Return the result of one item, which adds about `size_bytes` to a shared request."""
         if not self._transport.shares_requests or call.timeout_s < MIN_TIMEOUT_S:
-            return await self._send_one(item, call)
+            return self._send_one(item, call)
+        return self._enqueue(item, size_bytes, call)
+
+    async def _enqueue(self, item: Item, size_bytes: int, call: Call) -> Result:
         future = asyncio.get_running_loop().create_future()
         self._waiting.append(_Entry(item, size_bytes, call, future))
         self._callers += 1

@@ -7,15 +7,16 @@ except for byte order marks and bare carriage returns, which nodes never send.
 
 from __future__ import annotations
 
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
 from bitnexus.node.client.errors import PositionError, UsageError
-from bitnexus.node.client.policy.failover import Attempt, Call, Failure
-from bitnexus.node.client.policy.messages import ReadError, Request, Response
-from bitnexus.node.client.policy.outcomes import failure_in, problem_of, refusal
+from bitnexus.node.client.policy.failover import Call, Failure
+from bitnexus.node.client.policy.messages import ReadError, Request
+from bitnexus.node.client.policy.outcomes import problem_of, refusal
 from bitnexus.node.protocol.problem_kinds import TYPE_PREFIX, ProblemKind
 from bitnexus.node.protocol.shapes import BlockDetail, BlockSummary
 
@@ -178,11 +179,7 @@ class BlockStream(Generic[EventShape]):
         """Open the stream at the current position."""
         http, request = self._session.http, self._request()
         streams: list[Connection] = []
-
-        async def work(attempt: Attempt) -> Response | Failure:
-            response = await http.send(request, attempt, call, streams=streams)
-            return failure_in(response) or response
-
+        work = partial(http.send, request, call=call, streams=streams)
         try:
             response = await http.run(call, work, is_read=True)
             for connection in streams:

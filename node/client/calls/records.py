@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Any, Final, cast
 from uuid import UUID
 
@@ -10,7 +11,7 @@ import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
+from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import decode_transaction, encode_transaction
 from bitnexus.node.client.calls.arguments import LEDGER_PATH, validating
 from bitnexus.node.client.errors import InvalidContentError, ProtocolError, UsageError
@@ -21,27 +22,15 @@ from bitnexus.node.protocol.input.identifiers import IdLike, warn_if_ambiguous
 from bitnexus.node.protocol.input.operations import UNCHANGED, Unchanged, conditional_record
 from bitnexus.node.protocol.input.signing import attach_signatures
 from bitnexus.node.protocol.input.uuid7 import choose_id, id_bytes
-from bitnexus.node.protocol.json_types import Hash, Index, Position
 from bitnexus.node.protocol.shapes import NewTransaction, Problem, Receipt
-
-
-class _RawReceipt(msgspec.Struct, gc=False):
-    """A `Receipt` whose hash is not validated yet. Matching each hash would double the time."""
-
-    id: str
-    index: Index
-    position: Position
-    block_hash: str
-    timestamp: str
 
 
 class _Receipts(msgspec.Struct):
     """A batch's response in which every transaction has a receipt."""
 
-    receipts: list[_RawReceipt]
+    receipts: list[Receipt]
 
 
-_RECEIPTS: Final = msgspec.json.Decoder(_Receipts)
 _VALID: Final = msgspec.msgpack.Decoder(list[tuple[UUID, str, str, Any]])
 
 
@@ -152,21 +141,9 @@ def records_request(news: Sequence[NewTransaction]) -> Request:
 
 def receipts_in(response: Response) -> Sequence[Receipt | Problem]:
     """Decode the response to a batch. Raises ProtocolError."""
-    try:
-        receipts = _RECEIPTS.decode(response.content).receipts
-        msgspec.convert({raw.block_hash for raw in receipts}, set[Hash])
-    except DECODE_ERRORS:
-        return list(map(_read_outcome, decode_body(response, shapes.BatchAnswer).receipts))
-    return [
-        Receipt(
-            id=r.id,
-            index=r.index,
-            position=r.position,
-            block_hash=r.block_hash,
-            timestamp=r.timestamp,
-        )
-        for r in receipts
-    ]
+    with suppress(ProtocolError):  # one pass is faster, but cannot read a problem
+        return decode_body(response, _Receipts).receipts
+    return list(map(_read_outcome, decode_body(response, shapes.BatchAnswer).receipts))
 
 
 def _read_outcome(document: object) -> Receipt | Problem:

@@ -44,16 +44,10 @@ class Session:
         own_s = self._timeout_s if timeout_s is None else as_seconds("timeout_s", timeout_s)
         return self.http.call(own_s, self._attempt_s)
 
-    async def send(self, request: Request, call: Call) -> Response:
-        """Return the response to an idempotent request, or raise its error. See `write_error`."""
-        try:
-            return accepted(await self.transport.exchange(request, call))
-        except UnicodeEncodeError as error:
-            raise UsageError(f"the call cannot be sent: {error}") from error
-
     async def fetch(self, path: str, query: Mapping[str, str]) -> Response:
         """Return the response to a GET that can wait at the node."""
-        return await self.send(Request("GET", path, None, query, is_timed=True), self.call())
+        request = Request("GET", path, None, query, is_timed=True)
+        return accepted(await self.transport.exchange(request, self.call()))
 
     async def get(
         self,
@@ -65,7 +59,7 @@ class Session:
     ) -> _Shape:
         """Return the decoded response to a GET."""
         request = Request("GET", path, None, query, is_timed, subjects)
-        return decode_body(await self.send(request, self.call()), shape)
+        return decode_body(await self.transport.exchange(request, self.call()), shape)
 
     def pages(
         self, name: str, path: str, shape: type[_Shape], query: dict[str, str], *subjects: str
@@ -77,7 +71,9 @@ class Session:
     async def cluster_id(self, timeout_s: float | None) -> str:
         """Return the pinned cluster id. Without a pin, the first node that responds sets it."""
         if (pin := self.http.pin).cluster_id is None:
-            response = await self.send(Request("GET", "/api/v1/cluster"), self.call(timeout_s))
+            response = await self.transport.exchange(
+                Request("GET", "/api/v1/cluster"), self.call(timeout_s)
+            )
             pin.cluster_id = decode_body(response, Cluster).cluster_id
         return pin.cluster_id
 

@@ -17,6 +17,7 @@ from bitnexus.node.client.policy.messages import Request
 from bitnexus.node.client.policy.outcomes import RETRIED, check_results, decode_body
 from bitnexus.node.protocol.account_shapes import FailedTransfer, read_listed
 from bitnexus.node.protocol.account_types import DeclinedError, Transfer
+from bitnexus.node.protocol.input.identifiers import IdSource
 from bitnexus.node.protocol.input.operation_lists import MAX_GROUPS
 from bitnexus.node.protocol.input.uuid7 import uuid_texts
 from bitnexus.node.protocol.operation_results import DeclinedTransfer, OperationResult
@@ -27,13 +28,12 @@ if TYPE_CHECKING:
     from bitnexus.node.client.calls.session import Session
     from bitnexus.node.client.policy.failover import Call
     from bitnexus.node.client.policy.messages import Response
-    from bitnexus.node.protocol.input.identifiers import IdSource
     from bitnexus.node.protocol.input.operation_lists import Draft
 
 _TRANSFER: Final = msgspec.json.Decoder(Transfer)
 
 
-class Write(NamedTuple):
+class Write(msgspec.Struct, gc=False):
     """A signed operation, and the type of its result."""
 
     raw: bytes
@@ -68,7 +68,9 @@ async def send_writes(
         body["groups"] = [list(map(member_of, members)) for members in groups]
     raws = [write.raw for write in singles] + [draft.raw for group in groups for draft in group]
     ids = uuid_texts(list(map(transaction_id, raws)))
-    results = listed_results(await session.send(operations_request(body, ids[:1]), call), _decode)
+    results = listed_results(
+        await session.transport.exchange(operations_request(body, ids[:1]), call), _decode
+    )
     check_results(results, ids)
     of_singles, of_members = iter(results), iter(results[len(singles) :])
     return [
@@ -87,8 +89,9 @@ def operations_request(body: dict[str, Any], ids: Sequence[str]) -> Request:
 
 def listed_results(response: Response, read: Callable[[Any], object]) -> list[Any]:
     """Decode the `results` of a response. `read` converts the JSON of one. Raises ProtocolError."""
+    results = decode_body(response, _Results).results
     try:
-        return list(map(read, decode_body(response, _Results).results))
+        return list(map(read, results))
     except (ValueError, *DECODE_ERRORS) as error:
         raise ProtocolError(f"{response.host} returned an invalid result: {error}") from error
 

@@ -82,7 +82,7 @@ async def _change(
 ) -> TokensChanged:
     call = session.call(timeout_s)
     try:
-        return decode_body(await session.send(request, call), TokensChanged)
+        return decode_body(await session.transport.exchange(request, call), TokensChanged)
     except (UnavailableError, RejectedError) as error:
         # A retry can be rejected although the change was made, as when a token revokes itself.
         if call.may_be_recorded and not isinstance(error, _DECIDED):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 import msgspec
@@ -25,6 +25,16 @@ if TYPE_CHECKING:
     from bitnexus.node.protocol.input.operation_lists import Draft
 
 
+_COLLECTIONS: Final[dict[type, str]] = {
+    terms.TransferTerms: "transfers",
+    terms.Record: "transactions",
+    terms.Condition: "transactions",
+    terms.Open: "accounts",
+    terms.LockPeriod: "period-locks",
+}
+_OF_ACCOUNT: Final = (terms.Open, terms.Update)
+
+
 def operation_of(raw: bytes) -> terms.Operation:
     """Decode an operation, or a plain record as an operation without signatures."""
     if raw.startswith(OPERATION_MARK):
@@ -38,80 +48,74 @@ def operation_of(raw: bytes) -> terms.Operation:
 def single_request(raw: bytes, source: IdSource) -> Request:
     """Return the request that submits one operation."""
     operation = operation_of(raw)
-    body = msgspec.json.encode(_body(raw, operation, source))
     subjects = [uuid_text(operation.id)]
-    if isinstance(operation.terms, terms.Open | terms.Update):  # the result is the account
+    body = msgspec.json.encode(_body(raw, operation, subjects[0], source))
+    if isinstance(operation.terms, _OF_ACCOUNT):  # the result is the account
         subjects.append(operation.user_id)
-    return Request(*route_of(operation), body, is_timed=True, subjects=subjects)
+    method, path = _route_of(operation)
+    return Request(method, LEDGER_PATH + path, body, is_timed=True, subjects=subjects)
 
 
-def route_of(operation: terms.Operation) -> tuple[str, str]:
-    """Return the method and the path of an operation."""
-    match operation.terms:
-        case terms.TransferTerms():
-            return "POST", f"{LEDGER_PATH}transfers"
-        case terms.Record() | terms.Condition():
-            return "POST", f"{LEDGER_PATH}transactions"
-        case terms.Open():
-            return "POST", f"{LEDGER_PATH}accounts"
-        case terms.Update():
-            return "PATCH", f"{LEDGER_PATH}accounts/{path_segment(operation.user_id)}"
-        case terms.LockPeriod():
-            return "POST", f"{LEDGER_PATH}period-locks"
-        case _:
-            return "POST", f"{LEDGER_PATH}transfers/{operation.user_id}/{operation.kind}"
+def _route_of(operation: terms.Operation) -> tuple[str, str]:
+    if (collection := _COLLECTIONS.get(type(operation.terms))) is not None:
+        return "POST", collection
+    if isinstance(operation.terms, terms.Update):
+        return "PATCH", f"accounts/{path_segment(operation.user_id)}"
+    return "POST", f"transfers/{operation.user_id}/{operation.kind}"
 
 
-def body_of(raw: bytes, source: IdSource) -> dict[str, Any]:
-    """Return the JSON object of an operation.
-
-    It includes the key or the text of a derived id, because a scoped token must send it.
-    """
-    return _body(raw, operation_of(raw), source)
-
-
-def _body(raw: bytes, operation: terms.Operation, source: IdSource) -> dict[str, Any]:
+def _body(raw: bytes, operation: terms.Operation, uuid: str, source: IdSource) -> dict[str, Any]:
+    """Return the JSON object. A scoped token must send the key or the text of a derived id."""
     wanted, payload = operation.terms, msgspec.msgpack.decode(operation.payload)
-    body: dict[str, Any] = {"id": source.text or uuid_text(operation.id), "key": source.key}
+    body: dict[str, Any] = {"id": source.text or uuid, "key": source.key}
     if isinstance(wanted, terms.Movement):
-        body |= {name: getattr(wanted, name) for name in terms.Movement.__struct_fields__}
-    if not isinstance(wanted, terms.RecordTerms):
-        body["metadata"] = payload
+        body["date"], body["memo"], body["reference"] = wanted.date, wanted.memo, wanted.reference
+    body["metadata"] = payload
     options = wanted.options
     kept: dict[str, Any] = {}  # the fields for which None is a value
-    match wanted:
-        case terms.TransferTerms():
-            body |= _moved(wanted)
-            body["hold_s"], body["if_version"] = wanted.hold_s, dict(wanted.if_version) or None
-        case terms.Record() | terms.Condition():
-            kept = {"user_id": operation.user_id, "kind": operation.kind, "payload": payload}
-            if isinstance(wanted, terms.Condition):
-                kept["if_last"] = wanted.last and UUID(bytes=wanted.last)
-        case terms.Open():
-            body |= {"account": operation.user_id, "currency": wanted.currency}
-            body |= {"decimals": wanted.decimals, "floor": wanted.floor or "none"}
-        case terms.Update():
-            body["closed"] = wanted.closed
-            body["floor"] = (wanted.floor or "none") if wanted.sets_floor else None
-        case terms.LockPeriod():
-            body |= {"through": wanted.through or "none", "reopen": source.reopen or None}
-        case _:
-            body |= {"amount": wanted.amount, "postings": _lines(options.postings) or None}
-            body |= {"final": None if options.final else False, "hold_s": options.hold_s}
+    if isinstance(wanted, terms.TransferTerms):
+        body |= _drawn(options.draw) if options.draw else {"postings": _lines(wanted.postings)}
+        body["hold_s"], body["if_version"] = wanted.hold_s, dict(wanted.if_version) or None
+    elif isinstance(wanted, terms.RecordTerms):
+        kept = {
+            "user_id": operation.user_id,
+            "kind": operation.kind,
+            "payload": body.pop("metadata"),
+        }
+        if isinstance(wanted, terms.Condition):
+            kept["if_last"] = wanted.last and UUID(bytes=wanted.last)
+    elif isinstance(wanted, _OF_ACCOUNT):
+        body |= _account_fields(operation.user_id, wanted)
+    elif isinstance(wanted, terms.LockPeriod):
+        body |= {"through": wanted.through or "none", "reopen": source.reopen or None}
+    else:
+        body |= {"amount": wanted.amount, "postings": _lines(options.postings) or None}
+        body |= {"final": None if options.final else False, "hold_s": options.hold_s}
     if options != terms.NO_OPTIONS:
         kept |= _conditions_and_controls(options)
-    if isinstance(wanted, terms.Open | terms.Update) and wanted.signers is not None:
-        body["keys"] = [one.hex() for one in wanted.signers.keys]
-        body["threshold"] = wanted.signers.threshold or None
     if operation.signatures:
         kept["signatures"] = listed_signatures(raw)
-    return {name: value for name, value in body.items() if value is not None} | kept
+    return {name: body[name] for name in body if body[name] is not None} | kept
+
+
+def _account_fields(account: str, wanted: terms.Open | terms.Update) -> dict[str, Any]:
+    fields: dict[str, Any]
+    if isinstance(wanted, terms.Open):
+        fields = {"account": account, "currency": wanted.currency, "decimals": wanted.decimals}
+    else:
+        fields = {"closed": wanted.closed}
+    if isinstance(wanted, terms.Open) or wanted.sets_floor:
+        fields["floor"] = wanted.floor or "none"
+    if wanted.signers is not None:
+        fields["keys"] = [key.hex() for key in wanted.signers.keys]
+        fields["threshold"] = wanted.signers.threshold or None
+    return fields
 
 
 def request_of(raw: bytes, source: IdSource) -> tuple[str, dict[str, Any]]:
-    """Return an operation's kind, and its body with the fields that `route_of` has in the path."""
+    """Return an operation's kind, and its body with the fields that a route has in its path."""
     operation = operation_of(raw)
-    body = _body(raw, operation, source)
+    body = _body(raw, operation, uuid_text(operation.id), source)
     if isinstance(operation.terms, terms.RecordTerms):
         return "record", body
     if isinstance(operation.terms, terms.Update):
@@ -149,10 +153,8 @@ def _conditions_and_controls(options: terms.Options) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not UNSET}
 
 
-def _moved(transfer: terms.TransferTerms) -> dict[str, Any]:
-    """Return the fields that state what a transfer moves. Only a fixed amount is an `amount`."""
-    if (draw := transfer.options.draw) is None:
-        return {"postings": _lines(transfer.postings)}
+def _drawn(draw: terms.Draw) -> dict[str, Any]:
+    """Return the fields that state what a draw moves. Only a fixed amount is an `amount`."""
     route = {"sources": list(draw.sources), "to": draw.target, "currency": draw.currency}
     if draw.up_to is not None and draw.up_to == draw.at_least:
         return route | {"amount": draw.up_to}

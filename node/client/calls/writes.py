@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -21,8 +21,8 @@ from bitnexus.node.client.calls.shared_requests import GroupWrite, Write, listed
 from bitnexus.node.client.calls.transfer_batches import plain_batch
 from bitnexus.node.client.calls.write_requests import (
     batch_items,
-    body_of,
     member_of,
+    request_of,
     single_request,
 )
 from bitnexus.node.client.policy.messages import Request, Response
@@ -38,10 +38,14 @@ from bitnexus.node.protocol.input.uuid7 import uuid_texts
 from bitnexus.node.protocol.shapes import NewTransaction, Receipt
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from bitnexus.node.client.calls.session import Session
     from bitnexus.node.client.policy.failover import Call
+
+
+_SHARED_SHAPES: Final = (Transfer, Account)
+"""The results that `POST /operations` can return."""
 
 
 class _Transfers(msgspec.Struct):
@@ -74,9 +78,9 @@ class Writer:
     async def decide(self, write: Write, timeout_s: float | None) -> Any:  # noqa: ANN401 - `write.shape`
         """Sign and record one operation."""
         if self.signers:
-            write = write._replace(raw=(await self.sign([write.raw], timeout_s))[0])
+            write = Write((await self.sign([write.raw], timeout_s))[0], write.source, write.shape)
         call = self._session.call(timeout_s)
-        if write.shape in {Account, Transfer}:  # `/operations` cannot return the other shapes
+        if write.shape in _SHARED_SHAPES:
             return await self._operations.call(write, len(write.raw), call)
         return await self._send_operation(write, call)
 
@@ -149,20 +153,21 @@ class Writer:
         with validating():
             check_batch_size("transfers", len(raws), sum(map(len, raws)))
         sources = [IdSource.of(new.id, new.key) for new in news]
-        content = msgspec.json.encode({"transfers": list(map(body_of, raws, sources))})
+        bodies = [body for _, body in map(request_of, raws, sources)]
+        content = msgspec.json.encode({"transfers": bodies})
         return content, uuid_texts(list(map(transaction_id, raws)))
 
-    async def _send_operation(self, write: Write | GroupWrite, call: Call) -> Any:  # noqa: ANN401 - `write.shape`
+    def _send_operation(self, write: Write | GroupWrite, call: Call) -> Awaitable[Any]:
         if isinstance(write, GroupWrite):
-            return await self._send_list(write.members, call, is_atomic=True, is_dry_run=False)
-        return await self._send_one(single_request(write.raw, write.source), write.shape, call)
+            return self._send_list(write.members, call, is_atomic=True, is_dry_run=False)
+        return self._send_one(single_request(write.raw, write.source), write.shape, call)
 
-    async def _send_record(self, new: NewTransaction, call: Call) -> Any:  # noqa: ANN401 - a receipt
-        return await self._send_one(records.record_request(new), Receipt, call)
+    def _send_record(self, new: NewTransaction, call: Call) -> Awaitable[Any]:
+        return self._send_one(records.record_request(new), Receipt, call)
 
     async def _send_records(self, news: list[NewTransaction], call: Call) -> Sequence[object]:
         outcomes = records.receipts_in(
-            await self._session.send(records.records_request(news), call)
+            await self._session.transport.exchange(records.records_request(news), call)
         )
         check_results(outcomes, msgspec.to_builtins([new.id for new in news]))
         return outcomes
@@ -187,10 +192,10 @@ class Writer:
         """Send a single write, whose id is the first subject of `request`."""
         identifier = request.subjects[0] or ""
         try:
-            response = await self._session.send(request, call)
+            response = await self._session.transport.exchange(request, call)
             is_replay = shape is Transfer and "idempotent-replayed" in response.headers
-            result = decode_body(response, ReplayedTransfer if is_replay else shape)
-            if shape is not Account:
+            result: Any = decode_body(response, ReplayedTransfer if is_replay else shape)
+            if shape is not Account and result.id != identifier:
                 check_results([result], [identifier])
         except errors.LedgerClientError as error:
             if (reported := write_error(call, identifier, error)) is error:
@@ -214,7 +219,9 @@ class Writer:
         while batch.pending:
             places, request = request_for(batch.pending)
             try:
-                batch.settle(places, read(await self._session.send(request, call)), monotonic())
+                batch.settle(
+                    places, read(await self._session.transport.exchange(request, call)), monotonic()
+                )
             except errors.LedgerClientError as error:
                 batch.fail(error)
         return batch.results()

@@ -43,10 +43,8 @@ class ClusterPin:
         with self._lock:  # two threads must not pin different histories
             if incarnations:
                 accepted = incarnations if self._follows_recoveries else incarnations[-1:]
-                if self._is_other_cluster(incarnations) or self.incarnation not in {
-                    None,
-                    *accepted,
-                }:
+                is_other_history = self.incarnation not in {None, *accepted}
+                if is_other_history or self._is_other_cluster(incarnations):
                     return False
                 if self.incarnation not in {None, incarnations[-1]}:
                     self.checked.clear()
@@ -79,10 +77,6 @@ class ClusterPin:
 
             logging.getLogger("bitnexus").warning("%s %s and is skipped", node, reason)
         return reason
-
-    def has_left(self, incarnation: str | None) -> bool:
-        """Return True if the client has moved from `incarnation` to a later incarnation."""
-        return incarnation not in {None, self.incarnation}
 
     def _is_other_cluster(self, incarnations: Sequence[str]) -> bool:
         return self.cluster_id not in {None, incarnations[0]}

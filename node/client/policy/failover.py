@@ -191,6 +191,8 @@ class Call:
             limit_s *= 2 ** min(timeouts, _MAX_DOUBLINGS)
             self._forget_old(now)
         self.attempts.append(attempt := Attempt(node, nodes.urls[node], now, now, limit_s))
+        for trace in self.traces:
+            trace.add(attempt)
         return attempt
 
     def send(self, attempt: Attempt) -> bool:
@@ -221,10 +223,11 @@ class Call:
             attempt.effect = Effect.REPORTED
         nodes.usual_s = max(min(now - attempt.began, _LONGEST_USUAL_S), nodes.usual_s / 2)
         for loser in self.attempts:
-            if loser.ended == inf and loser.node != attempt.node and loser.began < attempt.began:
-                nodes.failed(loser.node, now)
-                nodes.next_copy_at = -inf
-            loser.ended = min(loser.ended, now)
+            if loser.ended == inf:
+                loser.ended = now
+                if loser.node != attempt.node and loser.began < attempt.began:
+                    nodes.failed(loser.node, now)
+                    nodes.next_copy_at = -inf
 
     def retry(self, failure: Failure, now: float) -> None:
         """Continue after a final response that has left a part of the work undone."""

@@ -15,10 +15,12 @@ import msgspec
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.client.policy.urls import origin_of
 
-OK: Final = range(200, 300)
+OK: Final = frozenset(range(200, 300))
 REQUEST_ID_PREFIX: Final = "bn-"
 _CLIENT_REQUEST_ID: Final = re.compile(REQUEST_ID_PREFIX + "[0-9a-f]{16}")
-_LEADING: Final = re.compile(rb'\{(?:"(?:results|receipts)":\[\{)?"id":"([0-9a-f-]{36})"')
+_LEADING: Final = re.compile(
+    rb'\{(?:"(?:results|receipts)":\[\{)?"(?:id|account)":"([ !#-\[\]-~]*)"'
+)
 """The usual start of a result. Parsing a large batch twice would cost a tenth of its CPU time."""
 
 
@@ -54,6 +56,8 @@ class Response(msgspec.Struct, frozen=True):
     status_code: int
     headers: Mapping[str, str]
     content: bytes = b""
+    request_id: str = ""
+    """The returned `X-Request-Id`. Use this field, because `headers` has a placeholder."""
 
     @property
     def host(self) -> str:
@@ -82,10 +86,12 @@ _NAMED: Final = msgspec.json.Decoder(_Named)
 
 def is_expected(response: Response, request: Request, request_id: str) -> bool:
     """Return False if a success lacks its subject. Raises ReadError if it is another request's."""
-    returned = response.headers.get("x-request-id", request_id)
     # An id of another form may be a proxy's own.
-    if returned == request_id or not _CLIENT_REQUEST_ID.fullmatch(returned):
-        if not request.subjects or (subject := _subject_of(response.content)) in request.subjects:
+    if response.request_id == request_id or not _CLIENT_REQUEST_ID.fullmatch(response.request_id):
+        subjects, found = request.subjects, _LEADING.match(response.content)
+        if not subjects or (found and found[1].decode() in subjects):
+            return True
+        if (subject := _subject_of(response.content)) in subjects:
             return True
         if subject is None:
             return response.status_code not in OK
@@ -95,8 +101,6 @@ def is_expected(response: Response, request: Request, request_id: str) -> bool:
 
 def _subject_of(content: bytes) -> str | None:
     """Return the id or else the account in a body or its first item, or None if it has neither."""
-    if found := _LEADING.match(content):
-        return found[1].decode()
     try:
         named = _NAMED.decode(content)
         if items := named.results or named.receipts or named.accounts:

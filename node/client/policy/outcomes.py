@@ -113,9 +113,9 @@ def accepted(response: Response) -> Response:
 
 
 def decode_body(response: Response, shape: type[_Shape]) -> _Shape:
-    """Decode a response's body, regardless of its status. Raises ProtocolError."""
+    """Decode a final response, or raise its error. Raises ProtocolError."""
     try:
-        return msgspec.json.decode(response.content, type=shape)
+        return msgspec.json.decode(accepted(response).content, type=shape)
     except DECODE_ERRORS as error:
         raise ProtocolError(f"{response.host} is not a ledger node: {error}") from error
 

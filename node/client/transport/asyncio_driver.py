@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from bitnexus.node.client.errors import UsageError
-from bitnexus.node.client.policy.messages import ReadError
+from bitnexus.node.client.policy.messages import ReadError, RequestError
 from bitnexus.node.client.transport.connector import (
     MAX_IN_FLIGHT,
     NEXT_ADDRESS_S,
@@ -84,11 +84,16 @@ class AsyncioDriver:
     def spawn(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
         return asyncio.create_task(work)
 
-    async def wait(self, tasks: Collection[asyncio.Task[Any]], timeout_s: float) -> None:
+    async def wait(self, tasks: Collection[asyncio.Task[Any]], timeout_s: float) -> dict[Any, Any]:
         if tasks:
             await asyncio.wait(tasks, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
         else:
             await asyncio.sleep(timeout_s)
+        return {
+            task: error if isinstance(error := task.exception(), RequestError) else task.result()
+            for task in tasks
+            if task.done()
+        }
 
     async def cancel(self, tasks: Collection[asyncio.Task[Any]]) -> None:
         for task in tasks:

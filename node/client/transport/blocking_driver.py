@@ -1,6 +1,6 @@
 """The `Driver` of `Ledger`: the calling thread waits for the sockets of all attempts of its call.
 
-An attempt yields a `_Wait` to the driver, and the driver never yields. Each coroutine of the client
+An attempt yields its events and its time to the driver, which never yields. Each call
 therefore finishes in one step, without an event loop. gevent's patches make the waits cooperative.
 
 A signal handler can raise any exception after any step. The exception ends the call and closes its
@@ -17,13 +17,17 @@ import select
 import socket
 import time
 import weakref
+from collections.abc import Coroutine
+from functools import partial
 from math import inf
 from time import monotonic
 from types import coroutine
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
+
 from bitnexus.node.client.lazy_imports import ssl
-from bitnexus.node.client.policy.messages import ReadError
+from bitnexus.node.client.policy.messages import ReadError, RequestError
 from bitnexus.node.client.transport.connector import (
     MAX_IN_FLIGHT,
     NEXT_ADDRESS_S,
@@ -33,11 +37,11 @@ from bitnexus.node.client.transport.connector import (
 from bitnexus.node.client.transport.http11 import READ_BYTES
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Coroutine, Generator
+    from collections.abc import Callable, Collection, Generator
 
     _Events = dict[int, int]
     """The events of each file descriptor."""
-    _Wait = tuple[_Events, float]
+    _Waiting = Generator[tuple[_Events, float], _Events | None, Value]
 
 _CONNECTING: Final = (0, errno.EINPROGRESS, errno.EWOULDBLOCK, errno.EINTR)
 _READ: Final = 1  # POLLIN and POLLOUT, which Windows lacks
@@ -45,45 +49,43 @@ _WRITE: Final = 4
 
 
 @coroutine
-def _wait_for(events: _Events, until: float = inf) -> Generator[_Wait, _Events, _Events]:
+def _wait_for(events: _Events, until: float = inf) -> _Waiting[_Events]:
     """Suspend a task until a time or an event, and return the events that have occurred."""
-    return (yield events, until)
+    return (yield events, until) or {}
 
 
-def _poll(events: _Events, timeout_s: float) -> _Events:
-    if hasattr(select, "poll"):  # on Unix, `select` rejects descriptors above 1023
-        poll = select.poll()
-        for descriptor, mask in events.items():
-            poll.register(descriptor, mask)
-        return dict(poll.poll(timeout_s * 1000))
-    if not events:  # Windows rejects empty lists
-        time.sleep(timeout_s)
-        return {}
-    readers, writers = (
-        [fd for fd, mask in events.items() if mask & kind] for kind in (_READ, _WRITE)
-    )
-    readable, writable, failed = select.select(readers, writers, writers, timeout_s)
-    return dict.fromkeys(writable, _WRITE) | dict.fromkeys(readable + failed, _READ | _WRITE)
+class _SelectPoll(dict[int, int]):
+    """`select.poll` for Windows. On Unix, `select` rejects descriptors above 1023."""
+
+    register = dict.__setitem__
+
+    def poll(self, timeout_ms: float) -> list[tuple[int, int]]:
+        if not self:  # Windows rejects empty lists
+            time.sleep(timeout_ms / 1000)
+            return []
+        readers, writers = ([fd for fd in self if self[fd] & kind] for kind in (_READ, _WRITE))
+        readable, writable, failed = select.select(readers, writers, writers, timeout_ms / 1000)
+        return [(fd, _WRITE) for fd in writable] + [
+            (fd, _READ | _WRITE) for fd in readable + failed
+        ]
 
 
-class _Task:
-    def __init__(self, work: Coroutine[Any, Any, object]) -> None:
-        self.work = work
-        self.wait: _Wait | None = None
-        self._result: object = None
-        self.step(None)
+class _Task(msgspec.Struct, eq=False):
+    """A coroutine, and the events or the time at which it continues."""
 
-    def step(self, ready: _Events | None) -> None:
-        try:
-            self.wait = self.work.send(ready)
-        except StopIteration as done:
-            self.wait, self._result = None, done.value
+    work: Coroutine[Any, Any, object]
+    events: _Events = {}
+    until: float = 0.0
 
-    def done(self) -> bool:
-        return self.wait is None
 
-    def result(self) -> object:
-        return self._result
+def _poll(tasks: Collection[_Task], now: float, until: float) -> _Events:
+    poll = getattr(select, "poll", _SelectPoll)()
+    for task in tasks:
+        for descriptor in task.events:
+            poll.register(descriptor, task.events[descriptor])
+        if task.until < until:  # noqa: PLR1730 - `min` is several times slower
+            until = task.until
+    return dict(poll.poll((until - now) * 1000 if until > now else 0))
 
 
 class _SocketStream:
@@ -94,17 +96,29 @@ class _SocketStream:
         self._descriptor = own.fileno()
         self._retried = retried
         """The errors with which TLS reports an incomplete record."""
-        self._unsent = memoryview(b"")
+        self._unsent: bytes | memoryview = b""
+        self._readable = getattr(select, "poll", _SelectPoll)()
+        self._readable.register(self._descriptor, _READ)
 
-    def write(self, data: bytes) -> None:
-        self._unsent = memoryview(data)
-        self._flush()  # an idle connection has space in its buffer
+    def write(self, data: bytes | memoryview) -> None:
+        self._unsent = data
+        try:  # an idle connection has space in its buffer
+            sent_bytes = self._socket.send(data)
+            self._unsent = memoryview(data)[sent_bytes:] if sent_bytes < len(data) else b""
+        except self._retried:
+            pass
+        except OSError as error:
+            if error.errno is None:  # a signal handler has raised it
+                raise
+            self._unsent = b""  # `read` returns an early response, or the failure
 
-    async def read(self) -> bytes:
+    @coroutine
+    def read(self) -> _Waiting[bytes]:
         while True:
-            ready = await _wait_for({self._descriptor: _READ | _WRITE if self._unsent else _READ})
+            ready = yield {self._descriptor: _READ | _WRITE if self._unsent else _READ}, inf
+            assert ready is not None
             if self._unsent and ready[self._descriptor] & _WRITE:
-                self._flush()
+                self.write(self._unsent)
             if ready[self._descriptor] != _WRITE:
                 try:
                     return self._socket.recv(READ_BYTES)  # more than a TLS record, so none is left
@@ -116,23 +130,13 @@ class _SocketStream:
                     raise ReadError(str(error)) from error
 
     async def is_quiet(self) -> bool:
-        return not self._unsent and not _poll({self._descriptor: _READ}, 0)
+        return not self._unsent and not self._readable.poll(0)
 
     def acknowledged_bytes(self) -> int:
         return acknowledged_bytes(self._socket)
 
     def close(self) -> None:
         self._socket.close()
-
-    def _flush(self) -> None:
-        try:
-            self._unsent = self._unsent[self._socket.send(self._unsent) :]
-        except self._retried:
-            pass
-        except OSError as error:
-            if error.errno is None:  # a signal handler has raised it
-                raise
-            self._unsent = memoryview(b"")  # `read` returns an early response, or the failure
 
 
 class _Slot:
@@ -150,6 +154,7 @@ class BlockingDriver:
     """Any number of threads can use one driver, because each call has its own tasks."""
 
     is_blocking = True
+    spawn = staticmethod(_Task)
 
     def __init__(self) -> None:
         # Unlike a Semaphore, a SimpleQueue has no lock that Ctrl-C could leave locked.
@@ -162,26 +167,23 @@ class BlockingDriver:
     def check_use(self) -> None:
         pass
 
-    def spawn(self, work: Coroutine[Any, Any, object]) -> _Task:
-        return _Task(work)
-
-    async def wait(self, tasks: Collection[_Task], timeout_s: float) -> None:
+    async def wait(self, tasks: Collection[_Task], timeout_s: float) -> dict[Any, Any]:
         now = monotonic()
         end = now + timeout_s
+        ready: _Events | None = None
+        ended: dict[_Task, object] = {}
         while True:
-            events: _Events = {}
-            until = end
             for task in tasks:
-                if task.wait is None:
-                    return
-                events |= task.wait[0]
-                until = min(until, task.wait[1])
-            ready, now = _poll(events, max(0, until - now)), monotonic()
-            for task in tasks:
-                if task.wait and (now >= task.wait[1] or ready.keys() & task.wait[0]):
-                    task.step(ready)
-            if now >= end:
-                return
+                if now >= task.until or (ready and not ready.keys().isdisjoint(task.events)):
+                    try:
+                        task.events, task.until = task.work.send(ready)
+                    except StopIteration as done:
+                        ended[task] = done.value
+                    except RequestError as error:
+                        ended[task] = error
+            if ended or (ready is not None and now >= end):
+                return ended
+            ready, now = _poll(tasks, now, end), monotonic()
 
     async def cancel(self, tasks: Collection[_Task]) -> None:
         for task in tasks:
@@ -190,10 +192,9 @@ class BlockingDriver:
     async def acquire(self, timeout_s: float, *, is_read: bool) -> Callable[[], None] | None:
         slots = self._slots[is_read]
         try:
-            slot = slots.get(timeout=max(0, min(timeout_s, 86_400)))
+            return partial(slots.put, slots.get(timeout=max(0, min(timeout_s, 86_400))))
         except queue.Empty:
             return None
-        return lambda: slots.put(slot)
 
     async def compute(self, function: Callable[..., Value], *args: object) -> Value:
         return function(*args)

@@ -37,7 +37,7 @@ _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 
 
 class Driver(Protocol):
-    """Runs a call's attempts as tasks, which have the methods `done` and `result`."""
+    """Runs a call's attempts as tasks."""
 
     is_blocking: bool
 
@@ -45,10 +45,10 @@ class Driver(Protocol):
         """Raise UsageError if the caller cannot use this driver."""
 
     def spawn(self, work: Coroutine[Any, Any, object]) -> Any:  # noqa: ANN401 - the driver's task
-        """Start a task."""
+        """Create a task, which starts in `wait` at the latest."""
 
-    async def wait(self, tasks: Collection[Any], timeout_s: float) -> None:
-        """Return after the timeout, or earlier if a task is done."""
+    async def wait(self, tasks: Collection[Any], timeout_s: float) -> dict[Any, Any]:
+        """Wait until a task ends. Return the result or the RequestError of each ended task."""
 
     async def cancel(self, tasks: Collection[Any]) -> None:
         """End tasks."""

@@ -7,12 +7,15 @@ end with the connection (RFC 9112 §6). A general HTTP library costs more than a
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from functools import lru_cache
 from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Protocol
 
-from bitnexus.node.client.policy.messages import ReadError
+import msgspec
+
+from bitnexus.node.client.policy.messages import ReadError, Response
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -29,9 +32,12 @@ _KEEP_ALIVE_S: Final = 60.0
 _PROGRESS_BYTES: Final = 1 << 10
 """A slower trickle of a request or a response does not count as progress."""
 _NO_BODY: Final = frozenset({204, 304})
-_FIRST_FINAL_STATUS: Final = 200
+_OK: Final = 200
+_ECHO: Final = "\0"
+"""Replaces the request's id in the head of a response, so that consecutive heads are equal."""
 _TLS_ALERT: Final = b"\x15\x03"
 """The first bytes that a TLS server sends in response to a plain HTTP request."""
+_CUT_SHORT: Final = "the connection closed before the response was complete"
 _CHUNK_SIZE: Final = re.compile(r"\s*([0-9a-fA-F]{1,15})\s*(?:;|$)")
 _LENGTH: Final = re.compile(r"[0-9]{1,18}")
 _STATUS: Final = re.compile(r"HTTP/1\.([0-9]) ([0-9]{3})")
@@ -43,7 +49,7 @@ class Stream(Protocol):
     def write(self, data: bytes, /) -> None:
         """Start to send. Do not wait, because a server may reject a request without reading it."""
 
-    async def read(self) -> bytes:
+    def read(self) -> Awaitable[bytes]:
         """Return the next bytes, or b"" at the end. Raises ReadError."""
 
     async def is_quiet(self) -> bool:
@@ -54,6 +60,15 @@ class Stream(Protocol):
 
     def close(self) -> None:
         """Close the connection immediately."""
+
+
+class _Head(msgspec.Struct, frozen=True):
+    status: int
+    headers: Mapping[str, str]
+    size_bytes: float
+    """The size of the body, which is infinite if it ends with the connection."""
+    is_chunked: bool
+    may_stay: bool
 
 
 class Connection:
@@ -79,43 +94,26 @@ class Connection:
             self._acknowledged_bytes = count
         self._checked_at = monotonic()
 
-    async def send(self, request: bytes) -> tuple[int, dict[str, str]]:
-        """Send a request, and return the status and the headers of its response."""
+    async def send(
+        self, request: bytes, request_id: str, attempt: Attempt, *, is_streamed: bool
+    ) -> Response:
+        """Return the response to a request. With `is_streamed`, the body of a 200 stays unread."""
         self.used_at = monotonic()
         self.stream.write(request)
         while True:
-            status_line, *lines = (await self._read_until(b"\r\n\r\n")).split("\r\n")
-            minor_version, status = _parse_status(status_line)
-            if status >= _FIRST_FINAL_STATUS:
+            head = _parse_head((await self._read_until(b"\r\n\r\n")).replace(request_id, _ECHO))
+            if head.status >= _OK:
                 break
-        headers = dict(map(_parse_field, lines))
-        if len(headers) < len(lines) and "x-request-id" in headers:  # the node's id comes first
-            headers["x-request-id"] = dict(map(_parse_field, reversed(lines)))["x-request-id"]
-        options = headers.get("connection", "").lower()
-        self._may_stay = "close" not in options and (minor_version > 0 or "keep-alive" in options)
-        if status in _NO_BODY:
-            pass
-        elif "chunked" in headers.get("transfer-encoding", "").lower():
-            self._is_chunked = True
-        elif (length := headers.get("content-length")) is None:
-            self._left_bytes, self._may_stay = inf, False
-        elif _LENGTH.fullmatch(length):
-            self._left_bytes = int(length)
-        else:
-            raise ReadError("the response has an invalid Content-Length")
-        return status, headers
-
-    async def read_body(self, attempt: Attempt) -> bytes:
-        """Return the whole body, and record its progress in `attempt`."""
-        if not self._is_chunked and self._left_bytes == len(self._buffer):  # the usual case
+        self._left_bytes, self._is_chunked = head.size_bytes, head.is_chunked
+        self._may_stay = head.may_stay
+        if is_streamed and head.status == _OK:
+            body = b""
+        elif head.size_bytes == len(self._buffer) and not head.is_chunked:
             body, self._buffer, self._left_bytes = self._buffer, b"", 0
-            return body
-        parts, new_bytes = [], 0
-        while part := await self.read_part():
-            parts.append(part)
-            if (new_bytes := new_bytes + len(part)) >= _PROGRESS_BYTES:
-                attempt.heard_at, new_bytes = monotonic(), 0
-        return b"".join(parts)
+        else:
+            body = await self._read_body(attempt)
+        returned_id = head.headers.get("x-request-id", "").replace(_ECHO, request_id)
+        return Response(self.url, head.status, head.headers, body, returned_id)
 
     async def read_part(self) -> bytes:
         """Return the next part of the body, or b"" at its end."""
@@ -125,7 +123,7 @@ class Connection:
             return b""
         data = self._buffer or await self.stream.read()
         if not data and self._left_bytes != inf:
-            raise self._cut_short()
+            raise ReadError(_CUT_SHORT)
         size_bytes = int(min(self._left_bytes, len(data)))
         self._buffer, self._left_bytes = data[size_bytes:], self._left_bytes - size_bytes
         return data[:size_bytes]
@@ -133,6 +131,15 @@ class Connection:
     def is_reusable(self) -> bool:
         """Return False if the next response could be confused with the rest of this response."""
         return self._may_stay and not (self._buffer or self._left_bytes or self._is_chunked)
+
+    async def _read_body(self, attempt: Attempt) -> bytes:
+        """Return the whole body, and record its progress in `attempt`."""
+        parts, new_bytes = [], 0
+        while part := await self.read_part():
+            parts.append(part)
+            if (new_bytes := new_bytes + len(part)) >= _PROGRESS_BYTES:
+                attempt.heard_at, new_bytes = monotonic(), 0
+        return b"".join(parts)
 
     async def _begin_chunk(self) -> None:
         line = (await self._read_until(b"\n")).strip() or await self._read_until(b"\n")
@@ -149,19 +156,17 @@ class Connection:
 
     async def _read_until(self, separator: bytes) -> str:
         """Consume the next separator, and return the text before it."""
-        while (end := self._buffer.find(separator, 0, _MAX_HEAD_BYTES)) < 0:
-            if len(self._buffer) >= _MAX_HEAD_BYTES:
+        data = self._buffer or await self.stream.read()
+        while (end := data.find(separator, 0, _MAX_HEAD_BYTES)) < 0:
+            if len(data) >= _MAX_HEAD_BYTES:
                 raise ReadError(f"the response has a header of more than {_MAX_HEAD_BYTES} bytes")
-            if self._buffer.startswith(_TLS_ALERT):
+            if data.startswith(_TLS_ALERT):
                 raise ReadError("the node uses TLS: use an https:// URL")
-            if not (received := await self.stream.read()):
-                raise self._cut_short()
-            self._buffer += received
-        text, self._buffer = self._buffer[:end], self._buffer[end + len(separator) :]
-        return text.decode("latin-1")
-
-    def _cut_short(self) -> ReadError:
-        return ReadError("the connection closed before the response was complete")
+            if not (received := data and await self.stream.read()):
+                raise ReadError(_CUT_SHORT)
+            data += received
+        self._buffer = data[end + len(separator) :]
+        return data[:end].decode("latin-1")
 
 
 class Pool:
@@ -222,15 +227,24 @@ class Pool:
             return None
 
 
-@lru_cache(maxsize=16)
-def _parse_status(line: str) -> tuple[int, int]:
-    """Return the minor version and the code in a status line."""
-    if not (found := _STATUS.match(line)):
-        raise ReadError(f"the response is not HTTP/1.1: {line[:40]!r}")
-    return int(found[1]), int(found[2])
-
-
 @lru_cache(maxsize=64)
-def _parse_field(line: str) -> tuple[str, str]:
-    name, _, value = line.partition(":")
-    return name.strip().lower(), value.strip()
+def _parse_head(text: str) -> _Head:
+    status_line, *lines = text.split("\r\n")
+    if not (found := _STATUS.match(status_line)):
+        raise ReadError(f"the response is not HTTP/1.1: {status_line[:40]!r}")
+    status, headers = int(found[2]), dict[str, str]()
+    for line in lines:
+        name, _, value = line.partition(":")
+        name = name.strip().lower()
+        if name != "x-request-id" or name not in headers:  # the node's id precedes a proxy's id
+            headers[name] = value.strip()
+    options = headers.get("connection", "").lower()
+    may_stay = "close" not in options and (found[1] != "0" or "keep-alive" in options)
+    has_body = status >= _OK and status not in _NO_BODY
+    if not has_body or "chunked" in headers.get("transfer-encoding", "").lower():
+        return _Head(status, headers, 0, is_chunked=has_body, may_stay=may_stay)
+    if (length := headers.get("content-length")) is None:
+        return _Head(status, headers, inf, is_chunked=False, may_stay=False)
+    if not _LENGTH.fullmatch(length):
+        raise ReadError("the response has an invalid Content-Length")
+    return _Head(status, headers, int(length), is_chunked=False, may_stay=may_stay)

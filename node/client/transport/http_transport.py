@@ -6,8 +6,8 @@ import os
 import re
 from base64 import b64encode
 from contextlib import suppress
-from functools import lru_cache, partial
-from itertools import count
+from functools import lru_cache
+from itertools import count, starmap
 from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
@@ -39,14 +39,12 @@ from bitnexus.node.protocol.json_types import Hash
 from bitnexus.node.protocol.shapes import MAX_TIMEOUT_MS
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Callable, Coroutine, Iterable, Sequence
 
     from bitnexus.node.client.policy.cluster_pin import ClusterPin
     from bitnexus.node.client.transport.connector import Driver
     from bitnexus.node.client.transport.http11 import Connect
 
-    Work = Callable[[Attempt], Awaitable[Response | Failure]]
-    """Makes one attempt, and returns its final response or its failure. Raises RequestError."""
 
 TICK_S: Final = 0.1
 """A waiting call checks this often for a failure of its node, a close and a pending signal."""
@@ -101,9 +99,7 @@ class HttpTransport:
         self._numbers = count(int.from_bytes(os.urandom(8)) >> 1)
         self.has_token = token is not None
         self.shares_requests = not driver.is_blocking
-        self._users = {
-            shown: origin_of(url).user for shown, url in zip(self.urls, urls, strict=True)
-        }
+        self._users = {own: origin_of(url).user for own, url in zip(self.urls, urls, strict=True)}
         self._fields = "" if token is None else f"authorization: Bearer {plain_text(token)}\r\n"
         self._fields += f"{names.AUDIT_HEADER}: true\r\n" if audit else ""
 
@@ -132,18 +128,27 @@ class HttpTransport:
                 "start fewer calls at once, or raise timeout_s"
             )
         try:
-            return await self.run(call, partial(self._attempt, request, call), is_read=is_read)
+            return await self.run(call, lambda new: self.send(request, new, call), is_read=is_read)
+        except UnicodeEncodeError as error:
+            raise UsageError(f"the call cannot be sent: {error}") from error
         finally:
             release()
 
-    async def run(self, call: Call, work: Work, *, is_read: bool = False) -> Response:
-        """Start attempts until one returns a response. Raises UnavailableError."""
+    async def run(
+        self,
+        call: Call,
+        work: Callable[[Attempt], Coroutine[Any, Any, Response]],
+        failure_in: Callable[[Response], Failure | None] = outcomes.failure_in,
+        *,
+        is_read: bool = False,
+    ) -> Response:
+        """Start attempts until one has a final response. Raises UnavailableError.
+
+        `work` makes one attempt, and can raise RequestError.
+        """
         running: dict[Any, Attempt] = {}
         try:
             while True:
-                for attempt in running.values():
-                    if attempt.check_upload:
-                        attempt.check_upload(attempt)
                 pause_s = call.pause_s(now := monotonic())
                 if self.pool.is_closed:
                     raise UnavailableError("the client is closed")
@@ -151,15 +156,20 @@ class HttpTransport:
                     raise call.error()
                 if pause_s <= 0:
                     attempt, pause_s = call.start(now), TICK_S
-                    running[self.driver.spawn(self._guard(call, attempt, work))] = attempt
-                await self.driver.wait(running, min(pause_s, TICK_S, call.deadline - now))
-                for task in tuple(running):
-                    if not task.done():
-                        continue
-                    attempt = running.pop(task)
-                    if isinstance(outcome := task.result(), Response):
+                    for earlier in running.values():
+                        if earlier.node == attempt.node:
+                            self.pool.close_idle(attempt.url, earlier.began)
+                    running[self.driver.spawn(work(attempt))] = attempt
+                ended = await self.driver.wait(running, min(pause_s, TICK_S, call.deadline - now))
+                for task in ended:
+                    attempt, outcome = running.pop(task), ended[task]
+                    if not isinstance(outcome, Response):
+                        call.fail(attempt, _failure_of(attempt, outcome), monotonic())
+                    elif outcome.status_code not in OK and (failure := failure_in(outcome)):
+                        call.fail(attempt, failure, monotonic())
+                    else:
                         return self._finish(call, attempt, outcome, is_read=is_read)
-                    call.fail(attempt, outcome, monotonic())
+                _check_uploads(running.values())
         finally:
             call.abandon(monotonic())
             if running:
@@ -170,7 +180,6 @@ class HttpTransport:
         request: Request,
         attempt: Attempt,
         call: Call | None,
-        *,
         streams: list[Connection] | None = None,
     ) -> Response:
         """Send a request once, to a node of the pinned history. Raises RequestError.
@@ -181,22 +190,23 @@ class HttpTransport:
         if attempt.url not in self.pin.checked and request is not _READ_CLUSTER:
             await self._check_cluster(attempt)
             attempt.heard_at = monotonic()
-        url, incarnation = attempt.url, self.pin.incarnation
+        incarnation = self.pin.incarnation
         connection, is_sound = await self.pool.acquire(attempt), False
         try:
-            request_id = f"{REQUEST_ID_PREFIX}{next(self._numbers):016x}"
+            request_id = REQUEST_ID_PREFIX + next(self._numbers).to_bytes(8).hex()
             data = self._encode(request, request_id, attempt, call)
             self.require_current(incarnation, ConnectError)
             if call is not None and not call.send(attempt):
                 raise ConnectError("another attempt has sent the request")
             attempt.awaited = "the response"
             attempt.check_upload = connection.check_upload if len(data) > _UPLOAD_BYTES else None
-            status, headers = await connection.send(data)
-            if streams is not None and status == _STREAMING:
+            response = await connection.send(
+                data, request_id, attempt, is_streamed=streams is not None
+            )
+            if streams is not None and response.status_code == _STREAMING:
                 streams.append(connection)
                 is_sound = True
-                return Response(url, status, headers)
-            response = Response(url, status, headers, await connection.read_body(attempt))
+                return response
             if is_sound := is_expected(response, request, request_id):
                 self.pool.release(connection)
         finally:
@@ -204,8 +214,8 @@ class HttpTransport:
             if not is_sound:
                 self.pool.discard(connection)
         if call is not None:
-            attempt.outcome, attempt.request_id = status, headers.get("x-request-id", "")
-        if status == _MISDIRECTED:
+            attempt.outcome, attempt.request_id = response.status_code, response.request_id
+        if response.status_code == _MISDIRECTED:
             self._check_misdirected(response, attempt, call)
         self.require_current(incarnation, ReadError)
         return response
@@ -213,39 +223,23 @@ class HttpTransport:
     async def read_part(self, connection: Connection, timeout_s: float) -> bytes:
         """Return the next part of a stream, or b"" at its end. Raises ReadError."""
         deadline = monotonic() + timeout_s
-        task = self.driver.spawn(connection.read_part())
+        running = {self.driver.spawn(connection.read_part())}
         try:
-            while not task.done():
-                if self.pool.is_closed or monotonic() >= deadline:
-                    raise ReadError(f"no data received for {timeout_s:g} s")
-                await self.driver.wait([task], TICK_S)
+            while not self.pool.is_closed and monotonic() < deadline:
+                for part in (await self.driver.wait(running, TICK_S)).values():
+                    running.clear()
+                    if isinstance(part, bytes):
+                        return part
+                    raise part
         finally:
-            if not task.done():
-                await self.driver.cancel([task])
-        part: bytes = task.result()
-        return part
+            if running:
+                await self.driver.cancel(running)
+        raise ReadError(f"no data received for {timeout_s:g} s")
 
     def require_current(self, incarnation: str | None, error: type[RequestError]) -> None:
         """Raise `error` if a concurrent call has found a recovery since `incarnation` was read."""
-        if self.pin.has_left(incarnation):
+        if incarnation != self.pin.incarnation and incarnation is not None:
             raise error(f"incarnation {incarnation} was superseded during the request")
-
-    async def _attempt(self, request: Request, call: Call, attempt: Attempt) -> Response | Failure:
-        response = await self.send(request, attempt, call)
-        return outcomes.failure_in(response) or response
-
-    async def _guard(self, call: Call, attempt: Attempt, work: Work) -> Response | Failure:
-        for trace in call.traces:
-            trace.add(attempt)
-        for earlier in call.attempts[:-1]:
-            if earlier.node == attempt.node and earlier.ended == inf:
-                self.pool.close_idle(attempt.url, earlier.began)
-        try:
-            return await work(attempt)
-        except RequestError as error:
-            attempt.outcome = type(error).__name__
-            detail = f"{attempt.url}: {attempt.outcome} {error}"
-            return Failure(detail, may_be_recorded=not isinstance(error, ConnectError))
 
     def _finish(
         self, call: Call, attempt: Attempt, response: Response, *, is_read: bool
@@ -262,26 +256,24 @@ class HttpTransport:
     def _encode(
         self, request: Request, request_id: str, attempt: Attempt, call: Call | None
     ) -> bytes:
-        target = request.path
-        query = [f"{name}={quote(plain_text(value))}" for name, value in request.parameters.items()]
-        if request.is_timed and call is not None:
-            query.append(_timeout_parameter(min(attempt.limit_s, call.deadline - monotonic())))
-        if query:
-            target = f"{target}?{'&'.join(query)}"
-        assert target.isprintable(), "the path has a control character"
         url, pin, body = attempt.url, self.pin, request.body or b""
         prefix, lines = _fixed_head(url, self._users.get(url), pin.cluster_id, pin.incarnation)
-        for name, value in (
-            request.headers or context_headers(call.traces if call else ())
-        ).items():
-            assert value.isprintable(), "a header has a control character"
-            lines += f"{name}: {value}\r\n"
+        query = [*starmap(_parameter, request.parameters.items())]
+        if request.is_timed and call is not None:
+            query.append(_timeout_parameter(min(attempt.limit_s, call.deadline - monotonic())))
+        target = f"{request.path}?{'&'.join(query)}" if query else request.path
+        assert target.isprintable(), "the path has a control character"
+        if headers := request.headers or (call and context_headers(call.traces)):
+            assert all(map(str.isprintable, headers.values())), "a header has a control character"
+            lines += "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         if request.body is not None:
             lines += "content-type: application/json\r\n"
         if request.method != "GET":
             lines += f"content-length: {len(body)}\r\n"
-        head = f"{request.method} {prefix}{target} HTTP/1.1\r\n{lines}{self._fields}"
-        return f"{head}x-request-id: {request_id}\r\n\r\n".encode("latin-1") + body
+        return (
+            f"{request.method} {prefix}{target} HTTP/1.1\r\n"
+            f"{lines}{self._fields}x-request-id: {request_id}\r\n\r\n"
+        ).encode("latin-1") + body
 
     async def _check_cluster(self, attempt: Attempt) -> None:
         """Compare a node's identity with the pin. Raises ConnectError to skip the node."""
@@ -319,6 +311,23 @@ class HttpTransport:
         raise ConnectError(
             f"the node {self.pin.exclude(attempt.url, incarnations, among=self.urls)}"
         )
+
+
+def _failure_of(attempt: Attempt, error: RequestError) -> Failure:
+    attempt.outcome = type(error).__name__
+    detail = f"{attempt.url}: {attempt.outcome} {error}"
+    return Failure(detail, may_be_recorded=not isinstance(error, ConnectError))
+
+
+def _check_uploads(attempts: Iterable[Attempt]) -> None:
+    for attempt in attempts:
+        if attempt.check_upload:
+            attempt.check_upload(attempt)
+
+
+@lru_cache(maxsize=64, typed=True)
+def _parameter(name: str, value: str) -> str:
+    return f"{name}={quote(plain_text(value))}"
 
 
 @lru_cache(maxsize=8)

@@ -33,13 +33,13 @@ def unusual_server_errors_are_rejections():
 
 
 def a_signal_repeats_the_send():
-    flush = blocking_driver._SocketStream._flush
+    write = blocking_driver._SocketStream.write
 
-    def flush_or_try_again(stream):
+    def write_or_try_again(stream, data):
         with suppress(BlockingIOError):
-            flush(stream)
+            write(stream, data)
 
-    blocking_driver._SocketStream._flush = flush_or_try_again
+    blocking_driver._SocketStream.write = write_or_try_again
 
 
 def idle_connections_outlive_a_failure():
