@@ -8,6 +8,7 @@ permanently. This loop reaches more states than a fixed script of changes would.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
@@ -17,7 +18,13 @@ from nacl.signing import SigningKey
 
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
 from bitnexus.cluster.simulation.rejoins import Rejoins
-from bitnexus.consensus.membership.changes import Change, ChangeError, ChangeKind, ChangeRefusal
+from bitnexus.consensus.membership.changes import (
+    Change,
+    ChangeError,
+    ChangeKind,
+    ChangeRefusal,
+    RecoveryKeyChange,
+)
 from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.ready import Role
 
@@ -36,6 +43,8 @@ LINGER_S: Final = 3.0
 """The mean time that a removed node keeps running."""
 SET_UP_S: Final = 1.5
 """The mean time until a wiped machine gets a new data directory."""
+ODD_REQUESTS: Final = 0.2
+"""The share of the passes that first request invalid changes and a new recovery key."""
 
 
 @dataclass(slots=True)
@@ -56,6 +65,8 @@ class Administrator:
         self.on_change: Callable[[Machine, bytes], None] = lambda _leader, _other: None
         self._queue, self._trace, self._watch = world.queue, world.trace, world.watch
         self._random = world.scenario.stream("administrator")
+        self._oddities = world.scenario.stream("odd changes")
+        self._odd_share = ODD_REQUESTS if world.scenario.varies_requests else 0.0
         self._is_over = False
         self._led_us = 0
 
@@ -162,6 +173,8 @@ class Administrator:
 
     def _ask(self, machine: Machine) -> None:
         """Request one of the changes that are still missing from this node's membership."""
+        if not self._is_over and self._oddities.random() < self._odd_share:
+            self._ask_oddities(machine)
         due = self._due(machine.running.raft.log.roster.latest)
         if not due:
             return
@@ -181,6 +194,27 @@ class Administrator:
         now_us, text = self._queue.now_us, f"{machine.name}: {change.kind} {change.member.name}"
         self._trace.fault(now_us, SimulatedFault.MEMBER_CHANGE, text)
         self.on_change(machine, change.member.public_key)
+
+    def _ask_oddities(self, machine: Machine) -> None:
+        """Request each kind of change for a member that it does not fit, then a recovery key."""
+        membership = machine.running.raft.log.roster.latest
+        member = self._oddities.choice(membership.members)
+        key = bytes(SigningKey(self._oddities.randbytes(32)).verify_key)
+        stranger = Member("stranger", key, "127.0.0.1:1", "127.0.0.1:2")
+        valid = [Change(ChangeKind.ADD, stranger)]
+        if membership.voters != {member.public_key}:
+            valid.append(Change(ChangeKind.REMOVE, member))
+        if member.public_key in membership.learners:
+            valid.append(Change(ChangeKind.PROMOTE, member))
+        changes = [Change(kind, subject) for kind in ChangeKind for subject in (member, stranger)]
+        for change in (*changes, RecoveryKeyChange(member.public_key), RecoveryKeyChange(b"")):
+            if change not in valid:
+                with suppress(ChangeError):
+                    machine.running.raft.change_membership(change)
+                    raise AssertionError(f"{machine.name} accepts the invalid {change}")
+        with suppress(ChangeError):
+            machine.running.raft.change_membership(RecoveryKeyChange(key))
+            self._trace.coverage["recovery keys sealed"] += 1
 
     def _transfer_leadership(self, leader: Machine) -> None:
         """Transfer leadership away from a leader that must move, or cancel the move if impossible.

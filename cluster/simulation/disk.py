@@ -71,6 +71,8 @@ class SimulatedChain(MemoryChain):
     def __init__(self, genesis: Block) -> None:
         super().__init__(genesis)
         self.damaged: set[int] = set()
+        self.on_read: Callable[[int], None] = lambda _index: None
+        """Called before each read of a block, so that a fault can damage exactly that block."""
         self._was_damaged = False
 
     def check_cause(self, error: object) -> None:
@@ -85,7 +87,7 @@ class SimulatedChain(MemoryChain):
     def blocks(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
         """Read a range of blocks. Raise DamagedBlockError, as the real store does."""
         found = super().blocks(first, max_blocks=max_blocks, max_bytes=max_bytes)
-        return [self._as_read(block) for block in found] if self.damaged else found
+        return list(map(self._as_read, found))
 
     def repair(self, block: Block) -> bool:
         is_repaired = super().repair(block)
@@ -94,6 +96,7 @@ class SimulatedChain(MemoryChain):
         return is_repaired
 
     def _as_read(self, block: Block) -> Block:
+        self.on_read(block.index)
         if block.index not in self.damaged:
             return block
         self._was_damaged = True

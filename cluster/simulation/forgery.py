@@ -18,7 +18,7 @@ from bitnexus.consensus.block import (
     TRANSACTION_ID_BYTES,
     Block,
     assemble_block,
-    block_from_parts,
+    decode_block,
     transaction_id,
 )
 from bitnexus.consensus.decisions import OPERATION_MARK
@@ -39,8 +39,12 @@ WAYS = (
     "sealer",
     "signature",
     "body",
+    "index",
+    "version",
+    "frame",
 )
 WAYS_FETCHED = tuple(way for way in WAYS if way != "term")
+"""A fetched block that its sealer signed with a higher term would still be valid."""
 
 
 def forge_blocks(raw: bytes, key: SigningKey, random: Random) -> bytes | None:
@@ -48,15 +52,13 @@ def forge_blocks(raw: bytes, key: SigningKey, random: Random) -> bytes | None:
     message = decode_message(raw)
     if not isinstance(message, Append | BlocksReply) or not message.blocks:
         return None
-    frame: tuple[bytes, bytes, bytes] = msgspec.msgpack.decode(
-        message.blocks[-1], type=tuple[bytes, bytes, bytes]
-    )
-    if isinstance(message, Append):
-        forged = _forge(frame, random.choice(WAYS), message.term, key, random)
+    way = random.choice(WAYS if isinstance(message, Append) else WAYS_FETCHED)
+    last = message.blocks[-1]
+    if way == "frame":
+        forged = last[: random.randrange(len(last))]
     else:
-        # A fetched block that its sealer signed with a higher term would still be valid.
-        forged = _forge(frame, random.choice(WAYS_FETCHED), 0, key, random)
-    blocks = (*message.blocks[:-1], forged.encode())
+        forged = _forge(decode_block(last), way, message.term, key, random).encode()
+    blocks = (*message.blocks[:-1], forged)
     return encode_message(msgspec.structs.replace(message, blocks=blocks))
 
 
@@ -93,10 +95,7 @@ def shorten_append(raw: bytes, _key: SigningKey, random: Random) -> bytes | None
     return encode_message(msgspec.structs.replace(message, blocks=message.blocks[:kept]))
 
 
-def _forge(
-    frame: tuple[bytes, bytes, bytes], way: str, term: int, key: SigningKey, random: Random
-) -> Block:
-    block = block_from_parts(*frame)
+def _forge(block: Block, way: str, term: int, key: SigningKey, random: Random) -> Block:
     header = block.header
     if way == "signature":
         return replace(block, signature=bytes(64))
@@ -106,11 +105,11 @@ def _forge(
     if way == "sealer":
         key = SigningKey(random.randbytes(32))
         changed = bytes(key.verify_key)
-    elif way == "transaction_count":
-        changed = header.transaction_count + 1
+    elif way in {"transaction_count", "index"}:
+        changed = getattr(header, way) + 1
     elif way == "term":
         changed = term + 1  # a block with the leader's current term could be valid
-    elif way == "timestamp_us":
+    elif way in {"timestamp_us", "version"}:
         changed = 0
     header = msgspec.structs.replace(header, **{way: changed})
     unsigned = assemble_block(header, bytes(64), block.transactions)

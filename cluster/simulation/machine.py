@@ -130,6 +130,7 @@ class Machine:
         """The end of a pause of the whole process, which includes the heartbeat thread."""
         self.crash_at: Boundary | None = None
         self.on_crash: Callable[[Machine], None] = lambda _machine: None
+        self.on_read: Callable[[Machine, int], None] = lambda _machine, _index: None
         self._world = world
         self._queue = world.queue
         self._random = random
@@ -166,6 +167,7 @@ class Machine:
             on_refused=self._refused,
         )
         self.chain = self.disk.chain
+        self.chain.on_read = lambda index: None if self._output is None else self.will_read(index)
         self.index = self.disk.index
         self._indexing = IndexProcess(
             self.disk,
@@ -533,6 +535,11 @@ class Machine:
             action()
 
     # The disk
+
+    def will_read(self, index: int) -> None:
+        """Let a fault damage an indexed block that the event loop or a retry is about to read."""
+        if 0 < index < self.index.applied_index:
+            self.on_read(self, index)
 
     def _begin_save(self, save: Save) -> None:
         if self._crashes_at(Boundary.BEFORE_SAVE):

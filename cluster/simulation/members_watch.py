@@ -151,7 +151,8 @@ class MembersWatch:
         transaction = decode_transaction(block.transactions[0])
         if transaction.kind != "membership":
             return form
-        listed = msgspec.msgpack.decode(transaction.payload)["members"]
+        document = msgspec.msgpack.decode(transaction.payload)
+        listed = document["members"]
         members = tuple(
             Member(each["name"], bytes.fromhex(each["public_key"]), each["peer"], each["http"])
             for each in listed
@@ -160,7 +161,10 @@ class MembersWatch:
             bytes.fromhex(each["public_key"]) for each in listed if each["role"] == "learner"
         )
         keys = frozenset(member.public_key for member in members)
-        _check_single(form, members, learners)
+        if document["change"] == "set-recovery-key":
+            assert (members, learners) == (form.members, form.learners), "a key changes a member"
+        else:
+            _check_single(form, members, learners)
         return MembershipState(
             index=block.index,
             members=members,

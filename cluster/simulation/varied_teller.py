@@ -26,7 +26,7 @@ LIMITS: Final = (1, 2**31, 2**32, 2**53, 2**63, 2**64, 10**19, 2**96, UNITS_LIMI
 LIMIT_SHARES: Final = (0.05, 0.2, 0.5)
 """The choices for the share of a seed's amounts that are near one of `LIMITS`."""
 LARGE_DEPOSITS: Final = 0.1
-HOLDS_WITH_FOLLOW_UPS: Final = 0.06
+HOLDS_WITH_FOLLOW_UPS: Final = 0.1
 DATE_TRIES: Final = (1, 1, 8)
 """The choices for how often a request may draw a booking date."""
 EMPHASIS: Final = (1, 1, 1, 8)
@@ -103,8 +103,16 @@ class VariedTeller(PaymentTeller):
         A short run rarely has time for this sequence if each request waits for a verdict.
         """
         random = self._random
-        legs = [("bank", random.choice(CUSTOMERS))]
-        hold = self._transfer(postings_between(*legs[0], "5"), hold_s=random.choice((2, 600)))
+        payee, other = random.sample(CUSTOMERS, 2)
+        legs = [("bank", payee)]
+        second_legs = (
+            postings_between("bank", other, "5"),
+            postings_between("loan", payee, "5"),
+            postings_between("mint", "purse", "5", "JPY"),
+        )
+        postings = postings_between("bank", payee, "5")
+        postings += random.choice(second_legs) if random.getrandbits(1) else []
+        hold = self._transfer(postings, hold_s=random.choice((2, 600)), reference=payee)
         increase = self._request("increase", str(hold.id), {"amount": self._amount()})
         capture = self._request("capture", str(hold.id), {"amount": "2.5", "final": False})
         self._remember(hold.id, legs, is_hold=True)
@@ -113,7 +121,20 @@ class VariedTeller(PaymentTeller):
         reversals = [
             self._request("reverse", str(capture.id), part) for part in random.sample(parts, 2)
         ]
-        return [hold, increase, capture, *reversals]
+        return [hold, self._any_follow_up(hold, payee, other), increase, capture, *reversals]
+
+    def _any_follow_up(self, hold: BankRequest, payee: str, other: str) -> BankRequest:
+        """Return a follow-up whose account, amount and currency may each not fit the hold."""
+        choice = self._random.choice
+        account, amount = choice((payee, payee, other)), choice(("1", "0.001"))
+        postings = postings_between("bank", account, amount, choice(("EUR", "EUR", "JPY")))
+        action = choice(("increase", "void", "capture"))
+        return self._request(action, str(hold.id), {"postings": postings})
+
+    def _sourced(self) -> list[BankRequest]:
+        (request,) = super()._sourced()
+        currency = "JPY" if self._rarely() else "EUR"
+        return [request._replace(fields=request.fields | {"currency": currency})]
 
     def _single(self) -> list[BankRequest]:
         return self._random.choices(self._draws, self._weights)[0]()

@@ -152,6 +152,7 @@ class World:
         has_accounts = scenario.workload != "records"
         self._has_reduced_budget = has_accounts and not SLOWING_LIMITS.isdisjoint(self.reduced)
         self._books_random = scenario.stream("damaged results")
+        self._deferrals = scenario.stream("deferred expiries")
         self._flush_us = LAGGING_FLUSH_US if scenario.conditions.is_index_lagging else FLUSH_US
         sites = self._make_machines()
         self._old_messages = OldMessages(self)
@@ -244,6 +245,13 @@ class World:
         self.nemesis.on_elected(machine)
         if self._has_administrator:
             self.administrator.elected(machine)
+        left_us = self.scenario.end_us - self.queue.now_us
+        if self.scenario.varies_conditions and left_us > 0 and self._deferrals.getrandbits(1):
+            # A real node defers expiries while it does not know whether it may take over.
+            defer = machine.running.books.expiries.defer
+            machine.later(0, partial(machine.call, lambda _: defer(is_deferred=True)))
+            resume = partial(machine.call, lambda _: defer(is_deferred=False))
+            machine.later(self._deferrals.randrange(left_us), resume)
 
     def send(
         self, source: Machine, target: MemberId, address: str, channel: Channel, raw: bytes
