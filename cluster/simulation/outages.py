@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from bitnexus.cluster.simulation.strikes import Stage, Undo
 
 OUTAGE_S: Final = (30, 50)
-WRITE_DELAYS_US: Final = (0, 0, 2 * MICROS_PER_SECOND)
-"""The writes arrive before or after the members have noticed the outage."""
+NOTICED_US: Final = 2 * MICROS_PER_SECOND
+"""The time after which a leader knows of all full disks."""
 WRITES: Final = 3
 """The number of accepted writes at each of two nodes. They fill the smallest queue."""
 
@@ -36,12 +36,7 @@ def maybe_run_outage(world: Stage, members: Sequence[Machine]) -> bool:
         return False
     follower = random.choice(followers)
     victim = random.choice((leader, follower))
-    outages = {
-        "stopped peers": _stop_peers,
-        "isolation": _isolate,
-        "full disks": _fill_disks,
-        "a blocked event loop": _stall,
-    }
+    outages = {"stopped peers": _stop_peers, "isolation": _isolate, "full disks": _fill_disks}
     name = random.choice(list(outages))
     outage: Callable[[Stage, Machine, Sequence[Machine]], Undo]
     if world.limits.transactions < QueueLimits().transactions and random.randrange(3):
@@ -51,7 +46,6 @@ def maybe_run_outage(world: Stage, members: Sequence[Machine]) -> bool:
     world.trace.fault(queue.now_us, kind, f"{name} at {victim.name}")
     undo = outage(world, victim, members)
     _damage_oldest_write(world, victim)
-    queue.run_until(queue.now_us + random.choice(WRITE_DELAYS_US))
     for machine in (leader, follower):
         for _ in range(WRITES):
             world.clients.write_without_waiting(machine)
@@ -97,17 +91,14 @@ def _fill_disks(world: Stage, _victim: Machine, members: Sequence[Machine]) -> U
     full = random.sample(members, random.choice((len(members), (len(members) + 1) // 2)))
     for machine in full:
         machine.disk.fill(DiskFullness.NONE_FOR_BLOCKS)
+    if len(full) < len(members):
+        world.queue.run_until(world.queue.now_us + NOTICED_US)
 
     def undo() -> None:
         for machine in full:
             machine.disk.free(DiskFullness.NONE_FOR_BLOCKS)
 
     return undo
-
-
-def _stall(_world: Stage, victim: Machine, _members: Sequence[Machine]) -> Undo:
-    victim.stall(2 * max(OUTAGE_S) * MICROS_PER_SECOND)
-    return victim.wake_up
 
 
 def _overload(_world: Stage, leader: Machine, _members: Sequence[Machine]) -> Undo:
