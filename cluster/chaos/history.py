@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 FORMAT: Final = "bitnexus-history/1"
 CLIENTS: Final = "clients"
 """The name that represents all clients in a fault's `cuts`."""
+ANY_NODE: Final = "any"
+"""The node of an operation whose client may have failed over to any node."""
 
 _BUFFER_BYTES: Final = 1 << 18
 _MAX_SHOWN: Final = 60
@@ -241,7 +243,7 @@ class Status(Operation, tag="status", frozen=True, kw_only=True, gc=False):
 
 
 class Change(Operation, tag="change", frozen=True, kw_only=True, gc=False):
-    """An administrative request: a membership change or a leadership transfer."""
+    """An administrative request, or a request of no other type that got an internal error."""
 
     what: str
     target: str = ""

@@ -18,6 +18,7 @@ from bitnexus.cluster.chaos.checks.effects import FaultTotals, missed_faults, to
 from bitnexus.cluster.chaos.checks.growth import Trend, check_growth
 from bitnexus.cluster.chaos.checks.service import Availability, check_service
 from bitnexus.cluster.chaos.history import (
+    ANY_NODE,
     ChainBlock,
     FaultRecord,
     Header,
@@ -25,6 +26,7 @@ from bitnexus.cluster.chaos.history import (
     Operation,
     View,
 )
+from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.checker import check as checker
 from bitnexus.cluster.checker.bank_invariants import BankRule
 
@@ -148,11 +150,30 @@ def _check_seen(tally: checker.Tally, case: Case) -> None:
         tally.breach(RunRule.SEEN, "; ".join(seen))
     faults = [fault for _, fault in case.every(FaultRecord)]
     for number, line in case.failed:
-        # Damage outlasts its fault, so any earlier fault of the node counts.
-        end_us = line.end_us or case.end_us
-        if not any(line.node in fault.down and fault.start_us < end_us for fault in faults):
+        nodes = {node for fault in faults for node in fault.down if line.node in {node, ANY_NODE}}
+        if not any(_has_bad_storage(node, line, faults) for node in nodes):
             detail = f"{line.node} reported an internal error that no fault has caused"
             tally.breach(RunRule.SEEN, detail, lines=(number,))
+
+
+def _has_bad_storage(node: str, line: Operation, faults: Sequence[FaultRecord]) -> bool:
+    """Return whether a fault can have made a node's storage fail during an operation.
+
+    Only that explains an internal error. A failed sync ends with the restart that ends its fault.
+    Flipped bits stay in the files until the node is wiped.
+    """
+    own = [fault for fault in faults if node in fault.down and not fault.had_no_effect]
+    wipes_us = [fault.end_us or checker.NEVER_US for fault in own if fault.kind == FaultKind.WIPE]
+    for fault in own:
+        if fault.kind == FaultKind.FAILED_SYNC:
+            until_us = fault.end_us or checker.NEVER_US
+        elif fault.kind == FaultKind.FLIP_BITS:
+            until_us = min((us for us in wipes_us if us > fault.start_us), default=checker.NEVER_US)
+        else:
+            continue
+        if fault.start_us < (line.end_us or checker.NEVER_US) and line.start_us < until_us:
+            return True
+    return False
 
 
 def _notes(case: Case, tally: checker.Tally, *, has_chain: bool, is_torn: bool) -> tuple[str, ...]:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from bitnexus.cluster.chaos.clients.caller import record_internal_errors
 from bitnexus.cluster.chaos.fault_context import Effect, FaultContext, SkippedError, choose
 from bitnexus.cluster.chaos.history import Change, Outcome
 from bitnexus.cluster.chaos.sites.site import LOOPBACK
@@ -296,6 +297,7 @@ async def _change(
     urls = [node.url for node in context.site.nodes.values()]
     outcome, problem = Outcome.OK, ""
     async with LedgerClient(urls, timeout_s=_CHANGE_S, attempt_timeout_s=_CHANGE_S) as ledger:
+        record_internal_errors(ledger, ADMINISTRATOR, journal.add, lambda: journal.now_us)
         try:
             await work(ledger)
         except (RejectedError, UnavailableError) as error:

@@ -7,8 +7,17 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from msgspec import UNSET
 
+from bitnexus.cluster.chaos.clients.caller import record_internal_errors
 from bitnexus.cluster.chaos.clients.evidence import page_fields, place_of
-from bitnexus.cluster.chaos.history import Consistency, Outcome, Read, ReceiptRead, Write, digest
+from bitnexus.cluster.chaos.history import (
+    ANY_NODE,
+    Consistency,
+    Outcome,
+    Read,
+    ReceiptRead,
+    Write,
+    digest,
+)
 from bitnexus.cluster.chaos.workloads.workloads import transfer_of
 from bitnexus.cluster.checker.bank_decoding import ACCEPTED
 from bitnexus.node.client.blocking import BlockingClient, Ledger
@@ -35,8 +44,6 @@ if TYPE_CHECKING:
     from bitnexus.node.protocol.input.identifiers import IdLike
     from bitnexus.node.protocol.shapes import HistoryPage, ReceiptLookup
 
-ANY_NODE: Final = "any"
-"""The placeholder node name in history lines, because the client may fail over to any node."""
 ATTEMPT_TIMEOUT_S: Final = 1.0
 """A short timeout per attempt, so that the client fails over as quickly as the cluster."""
 
@@ -44,8 +51,8 @@ ATTEMPT_TIMEOUT_S: Final = 1.0
 class RecordingClient(LedgerClient):
     """A `LedgerClient` that records its calls as history lines.
 
-    It records single and batch writes, the first page of newest-first history reads, and receipt
-    lookups. It is one session, so make only one call at a time.
+    It records single and batch writes, the first page of newest-first history reads, receipt
+    lookups, and the internal errors of all calls. It is one session, so make one call at a time.
     """
 
     def __init__(
@@ -62,6 +69,7 @@ class RecordingClient(LedgerClient):
         self._number = number
         self._add = add
         self._now_us = now_us
+        record_internal_errors(self, number, add, now_us)
 
     async def record_transaction(
         self,

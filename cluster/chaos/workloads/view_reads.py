@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from psycopg.rows import dict_row
 
 from bitnexus.cluster.chaos.checks.views import cell, net_postings
+from bitnexus.cluster.chaos.clients.caller import record_internal_errors
 from bitnexus.cluster.chaos.clients.evidence import raw_of
 from bitnexus.cluster.chaos.history import View, digest
 from bitnexus.consensus.block import RESERVED_KINDS
@@ -42,6 +43,7 @@ _STALL_PER_OPERATION_S: Final = 0.002
 """An addition to `_STALL_S`, because one view can have a row for every operation of the run."""
 _CLIENT_S: Final = 3_600.0
 """The client's timeout counts elapsed time, so it must not expire before `_STALL_S`."""
+_FIRST_CLIENT: Final = 920_000
 _LINE_BLOCKS: Final = 500
 _PAGE_ROWS: Final = 500
 _ACCOUNT: Final = "account version currency balance held available floor ceiling closed frozen"
@@ -151,6 +153,10 @@ class _NodeReader:
         self._random = Random(f"{site.options.seed}/views of {name}")
         url = site.nodes[name].url
         self._ledger = LedgerClient([url], timeout_s=_CLIENT_S, attempt_timeout_s=_CLIENT_S)
+        number = _FIRST_CLIENT + self._place
+        record_internal_errors(
+            self._ledger, number, self._journal.add, lambda: self._journal.now_us
+        )
 
     async def read(self) -> None:
         async with self._ledger:

@@ -486,11 +486,29 @@ def test_unreachable_node_need_not_report_its_chain():
     assert () == judge(list(lines.values())).broken
 
 
-@pytest.mark.parametrize(("down", "breaches"), [("a", 0), ("b", 1)])
-def test_only_a_fault_of_its_node_excuses_an_internal_error(down, breaches):
+def fault_at(kind, node, start_s, end_s, **fields):
+    return FaultRecord(kind=kind, start_us=start_s * S, end_us=end_s * S, down=(node,), **fields)
+
+
+@pytest.mark.parametrize(
+    ("faults", "breaches"),
+    [
+        ([], 1),
+        ([fault_at("flip-bits", "a", 1, 2)], 0),
+        ([fault_at("flip-bits", "b", 1, 2)], 1),
+        ([fault_at("flip-bits", "a", 6, 7)], 1),
+        ([fault_at("flip-bits", "a", 1, 2), fault_at("wipe", "a", 2, 3)], 1),
+        ([fault_at("wipe", "a", 1, 2), fault_at("flip-bits", "a", 2, 3)], 0),
+        ([fault_at("flip-bits", "a", 1, 2), fault_at("wipe", "b", 2, 3)], 0),
+        ([fault_at("failed-sync", "a", 3, 6)], 0),
+        ([fault_at("failed-sync", "a", 1, 2)], 1),
+        ([fault_at("failed-sync", "a", 3, 6, effect={"syncs_failed": 0})], 1),
+        *(([fault_at(kind, "a", 3, 6)], 1) for kind in ("kill", "pause", "power-cut", "disk-full")),
+    ],
+)
+def test_an_internal_error_needs_a_storage_fault_of_its_node_at_its_time(faults, breaches):
     failed = Read(**asked(4, 5, outcome=Outcome.REFUSED), problem="internal: x", user="u", limit=1)
-    fault = FaultRecord(kind="flip-bits", start_us=S, end_us=2 * S, down=(down,))
-    assert breaches == rule([HEADER, fault, failed], RunRule.SEEN).breaches
+    assert breaches == rule([HEADER, *faults, failed], RunRule.SEEN).breaches
 
 
 def test_every_problem_the_harness_saw_is_reported():

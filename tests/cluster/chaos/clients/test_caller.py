@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 import httpx
+import msgspec
 import pytest
 
 from bitnexus.cluster.chaos.checks.case import RunRule
@@ -15,6 +16,7 @@ from bitnexus.cluster.chaos.checks.judge import judge
 from bitnexus.cluster.chaos.clients import caller as callers
 from bitnexus.cluster.chaos.clients.caller import Caller, Offer
 from bitnexus.cluster.chaos.history import FORMAT, End, Header, Machine
+from bitnexus.node.api.http.jobs import INTERNAL
 
 if TYPE_CHECKING:
     from bitnexus.cluster.chaos.history import AnyLine
@@ -66,3 +68,20 @@ async def test_sessions_have_separate_connections_and_close_with_their_client():
     assert session.http is not caller.http
     await caller.close()
     assert session.http.is_closed
+
+
+@pytest.mark.asyncio
+async def test_internal_errors_of_block_pages_and_event_streams_are_found(monkeypatch):
+    async def send(*_, **__):
+        return httpx.Response(500, content=msgspec.json.encode(INTERNAL))
+
+    monkeypatch.setattr(callers, "send_once", send)
+    site = SimpleNamespace(nodes={"node1": SimpleNamespace(client_url="http://127.0.0.1:1")})
+    clock = Clock()
+    caller = Caller(1, site, clock)
+    await caller.blocks("node1", 0, 1)
+    await caller.events("node1", 0, for_s=60)
+    await caller.close()
+
+    (broken,) = judge([HEADER, *clock.lines]).broken
+    assert (RunRule.SEEN, 2) == (broken.rule, broken.breaches)
