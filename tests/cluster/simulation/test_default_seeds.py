@@ -120,8 +120,8 @@ PLANTS = {
     "lacks the last follow-up": (14, TransferCache, "add", evicts_follow_ups_first),
     "still leads after": (18, Raft, "_transfer_leadership_at_once", stays_after_removal),
     "a stale read at .*: index": (3, ForwardedReads, "__init__", repeats_read_tokens),
-    "wrong period lock": (29, Tail, "move_to", keeps_lock),
-    "but the model gives": (38, sources, "_steps", stops_at_64_bits),
+    "wrong period lock": (47, Tail, "move_to", keeps_lock),
+    "but the model gives": (79, sources, "_steps", stops_at_64_bits),
     "has no response": (4, Submissions, "_accept_in_bulk", overlooks_shared_ids),
     "as committed, which contradicts the chain": (
         22,
