@@ -206,8 +206,11 @@ class Administrator:
             valid.append(Change(ChangeKind.REMOVE, member))
         if member.public_key in membership.learners:
             valid.append(Change(ChangeKind.PROMOTE, member))
-        changes = [Change(kind, subject) for kind in ChangeKind for subject in (member, stranger)]
-        for change in (*changes, RecoveryKeyChange(member.public_key), RecoveryKeyChange(b"")):
+        changes: list[Change | RecoveryKeyChange] = [
+            Change(kind, subject) for kind in ChangeKind for subject in (member, stranger)
+        ]
+        changes += map(RecoveryKeyChange, (member.public_key, b""))
+        for change in changes:
             if change not in valid:
                 with suppress(ChangeError):
                     machine.running.raft.change_membership(change)
