@@ -236,6 +236,7 @@ _IMPORTS: Final = [
     command("import @payees.csv", _LIST, "{year}-08-{date},@payer,@wallets:{i},{amount},EUR,{id}"),
     command("import @payees.csv --undo --yes"),
     command("import @openings.csv --open-accounts --floor 0", _LIST, "{year}-09-{date},@bank,@new:{i},{amount},EUR,{id}"),
+    command("import @ids.csv --keep-ids", f"id,{_LIST}", "{id},{year}-10-{date},@payer,@shop,{amount},EUR,{id}"),
     command("submit --file @records.csv --user =@imported --kind =deposit --unsigned credit", _STATEMENT, "{year}-06-{date},{amount},EUR,{memo}"),
 ]
 _BATCHES: Final = [

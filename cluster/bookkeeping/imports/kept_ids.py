@@ -13,7 +13,7 @@ import msgspec
 
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, TableError
 from bitnexus.cluster.bookkeeping.imports.series import series_key
-from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue
+from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue, Payment
 from bitnexus.cluster.bookkeeping.imports.transfers import latest_attempts, mark_of, read_attempts
 from bitnexus.node.protocol.input.identifiers import IdSource, id_to_bytes
 from bitnexus.node.protocol.input.references import id_of_reference, is_uuid8
@@ -77,8 +77,7 @@ async def add_kept_attempts(
         for row in rows
         if row.id and not _is_in_effect(attempts.get(row.line))
     ]
-    clues = {key: Clue(row.accounts, row.date, is_certain=False) for key, row in keyed}
-    found = await read_attempts(ledger, clues)
+    found = await read_attempts(ledger, {key: _clue(key, row) for key, row in keyed})
     rekeyed = []
     for key, row in keyed:
         derived, kept = attempts.get(row.line), found.get(key)
@@ -97,6 +96,11 @@ async def add_kept_attempts(
             spent.add(line)
             attempts[line] = attempt
     return spent
+
+
+def _clue(uuid: str, row: Row) -> Clue:
+    payment = Payment(row.debited, id=IdSource.of(row.id, None).text or uuid)
+    return Clue(row.accounts, row.date, is_certain=False, payment=payment)
 
 
 def _is_in_effect(attempt: Attempt | None) -> bool:

@@ -2,7 +2,8 @@
 
 The ledger returns one transfer per request by id, but a thousand per page of a list. The caller
 therefore names an account of each transfer. The account's activity then provides the transfers that
-exist, and its entries and declines show which transfers do not exist. Any id that the lists leave
+exist, and its entries and declines show which transfers do not exist. If these lists are too long,
+or if an id can belong to any account, a dry run shows which ids are unused. Any id that is still
 open gets its own request, so the result never depends on which lists were read.
 """
 
@@ -11,9 +12,10 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
+from uuid import uuid4
 
-from bitnexus.cluster.bookkeeping.imports.lookups import PAGE_SIZE, for_each
-from bitnexus.node.client.errors import NotFoundError, RejectedError
+from bitnexus.cluster.bookkeeping.imports.lookups import BATCH_OPERATIONS, PAGE_SIZE, for_each
+from bitnexus.node.client.errors import BatchError, LedgerClientError, NotFoundError, RejectedError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -26,6 +28,14 @@ LOOKUPS_PER_PAGE: Final = 100
 _SAMPLES: Final = 8
 
 
+class Payment(NamedTuple):
+    """The fields with which a request uses an id. A scoped token cannot send a derived UUID."""
+
+    source: str
+    id: str | None = None
+    key: str | None = None
+
+
 class Clue(NamedTuple):
     """What is known about a transfer if it exists."""
 
@@ -34,6 +44,8 @@ class Clue(NamedTuple):
     date: str | None = None
     is_certain: bool = True
     """False if the transfer probably fits the clue, but can also be any other transfer."""
+    payment: Payment | None = None
+    """Set if the caller would record the transfer under this id."""
 
 
 async def get_transfers(ledger: LedgerClient, clues: Mapping[str, Clue]) -> dict[str, Transfer]:
@@ -88,26 +100,51 @@ class _Lookup:
         samples = list(clues)[:: max(1, len(clues) // _SAMPLES)]
         await self.request(samples)
         wanted = self.open.intersection(clues)
-        if not all(key in self.found and not self.found[key].reason for key in samples):
-            if not all(clue.is_certain for clue in clues.values()):
-                return
-            pages = len(clues) // LOOKUPS_PER_PAGE
-            entered = await self._entered(account, since, until, pages)
-            if entered is None or not await self._read_declines(account, pages):
-                return
-            self.open -= wanted - entered
+        existing = [self.found[key] for key in samples if key in self.found]
+        if len(existing) < len(samples) or any(transfer.reason for transfer in existing):
+            pages, entered = len(clues) // LOOKUPS_PER_PAGE, None
+            if all(clue.is_certain for clue in clues.values()):
+                entered = await self._entered(account, since, until, pages)
+            if entered is not None and await self._read_declines(account, pages):
+                self.open -= wanted - entered
+            else:
+                await self._drop_unused([pay for key in wanted if (pay := clues[key].payment)])
+                if all(transfer.reason for transfer in existing):
+                    return
         await self._read_activity(account, wanted & self.open, since, until)
+
+    async def _drop_unused(self, payments: list[Payment]) -> None:
+        """Resolve the ids that a dry run can use. A used id fails with a conflict.
+
+        The payee is random, because a retry of a recorded transfer would not be a conflict.
+        """
+        payee = uuid4().hex
+        for start in range(0, len(payments), BATCH_OPERATIONS):
+            try:
+                async with self._ledger.batch(dry_run=True) as batch:
+                    for source, given_id, key in payments[start : start + BATCH_OPERATIONS]:
+                        batch.transfer(source, payee, 1, "EUR", id=given_id, key=key)
+                outcomes = list(batch.results)
+            except BatchError as error:
+                outcomes = list(error.outcomes)
+            unused = {result.id for result in outcomes if not isinstance(result, LedgerClientError)}
+            if not unused:  # the ids are used, or outside the token's scope
+                return
+            self.open -= unused
 
     async def _entered(
         self, account: str, since: str | None, until: str | None, pages: int
     ) -> set[str | None] | None:
-        """Return the ids of an account's accepted transfers, unless they need more pages."""
+        """Return the ids of an account's accepted transfers, if they can be read in `pages`."""
         ids: set[str | None] = set()
         after = None
         for _ in range(pages):
-            page = await self._ledger.entries_page(
-                account, since=since, until=until, limit=PAGE_SIZE, after=after
-            )
+            try:
+                page = await self._ledger.entries_page(
+                    account, since=since, until=until, limit=PAGE_SIZE, after=after
+                )
+            except RejectedError:  # the account is missing, or outside the token's scope
+                return None
             ids.update(entry.transfer for entry in page.entries)
             if (after := page.next) is None:
                 return ids

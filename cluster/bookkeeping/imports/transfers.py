@@ -26,6 +26,7 @@ from bitnexus.cluster.bookkeeping.imports.tables import ROLE_KEYS
 from bitnexus.cluster.bookkeeping.imports.transfer_lookup import (
     LOOKUPS_PER_PAGE,
     Clue,
+    Payment,
     existing_transfers,
     get_transfers,
 )
@@ -122,13 +123,16 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
             return min(name for name, amount in self.changes.items() if amount < 0)
         return self.other if self.amount > 0 else self.account
 
-    @property
-    def clue(self) -> Clue:
-        """What all transfers under the row's keys have in common, whichever file recorded them."""
+    def clue(self, attempt: int) -> Clue:
+        """Return what is certain about the transfer of an attempt, whichever file recorded it."""
         # Only a key that is made from the column `id` does not depend on the account.
         has_account = self.amount and (self.has_derived_key or self.id is None)
-        accounts = (self.account, self.debited) if has_account else (self.debited,)
-        return Clue(accounts, self.date if self.has_derived_key and not self.is_redated else None)
+        debited = self.debited
+        return Clue(
+            (self.account, debited) if has_account else (debited,),
+            self.date if self.has_derived_key and not self.is_redated else None,
+            payment=Payment(debited, key=self._key(attempt)),
+        )
 
     def transfer(self, currency: str, attempt: int = 0, mark: str = "") -> NewTransfer:
         """Return the transfer, after `attempt` earlier attempts were declined or undone."""
@@ -232,7 +236,7 @@ async def latest_attempts(ledger: LedgerClient, rows: Iterable[Row]) -> dict[int
         number = 0
         while pending:
             keyed = [(row.id_of(number), row) for row in pending]
-            attempts = await read_attempts(ledger, {key: row.clue for key, row in keyed})
+            attempts = await read_attempts(ledger, {key: row.clue(number) for key, row in keyed})
             pending = []
             for key, row in keyed:
                 if (attempt := attempts.get(key)) is not None:

@@ -9,7 +9,7 @@ import pytest
 
 from bitnexus import LedgerClient, NotFoundError
 from bitnexus.cluster.bookkeeping.imports import transfer_lookup, transfers
-from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue, get_transfers
+from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue, Payment, get_transfers
 from bitnexus.cluster.cli.accounts import import_undo
 from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.runtime import write_budget
@@ -82,6 +82,32 @@ def test_a_statement_is_imported_undone_and_imported_again(served, load, prefix,
         assert f"\n{ROWS} reversed" in load(statement(3), f"{options} --undo --yes").stdout
     with cheaply(served):
         assert f"{ROWS} recorded" in load(statement(3), options).stdout
+
+
+@pytest.mark.parametrize("token", ["admin", "ada"])
+@pytest.mark.parametrize("option", ["--keep-ids", "--ignore-columns id"])
+def test_a_list_with_ids_is_imported_and_extended(served, load, prefix, option, token):
+    def with_ids(month):
+        _, *rows = payroll(f"{prefix}bank", prefix, month)
+        return [f"{prefix}pay-{month}-{number},{row}" for number, row in enumerate(rows)]
+
+    header, options = "id,date,from,to,amount,currency", f"{option} --open-accounts --floor none"
+    with cheaply(served):
+        assert f"{ROWS} recorded" in load([header, *with_ids(1)], options).stdout
+    with cheaply(served):
+        extended = load([header, *with_ids(1), *with_ids(2)], options, token=token)
+    assert f"{ROWS} recorded" in extended.stdout
+
+
+def test_a_used_id_is_found_among_many_unused_ids(command, load, prefix):
+    for name in ("bank", "other", "shop"):
+        command(f"account open {prefix}{name} --currency EUR --floor none")
+    command(f"transfer {prefix}other {prefix}shop 1 EUR --id {prefix}pay-7")
+    _, *rows = payroll(f"{prefix}bank", prefix, 1)
+    lines = [f"{prefix}pay-{number},{row}" for number, row in enumerate(rows)]
+    options = "--keep-ids --open-accounts --floor 0"
+    result = load(["id,date,from,to,amount,currency", *lines], options, ExitCode.REFUSED)
+    assert "nothing was recorded" in result.stderr
 
 
 def test_a_batch_of_reversals_that_is_too_large_is_split(served, load, prefix, monkeypatch):
@@ -184,6 +210,7 @@ async def test_lists_return_the_same_transfers_as_requests_by_id(served, monkeyp
         for count in (2, 3, 5, 8, 13, 21, 30, 40):
             wanted = {key: clues[key] for key in chance.sample(list(clues), count)}
             if count % 3 == 0:
-                wanted = {key: Clue([ada], "2020-01-01", is_certain=False) for key in wanted}
+                wrong = Clue([ada], "2020-01-01", is_certain=False)
+                wanted = {key: wrong._replace(payment=Payment(ada, id=key)) for key in wanted}
             own = {key: expected[key] for key in wanted if key in expected}
             assert own == await get_transfers(ledger, wanted)
