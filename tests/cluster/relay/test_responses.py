@@ -172,11 +172,12 @@ async def test_cancellation_that_coincides_with_the_response_is_not_lost():
         request.head.set_result(ResponseHead(204, {}))
         posting.cancel()
 
-    target = Endpoint(parse_url("http://127.0.0.1"))
     put = partial(asyncio.get_running_loop().call_soon, respond_and_cancel)
-    target._connection = SimpleNamespace(requests=SimpleNamespace(put=put))
-    posting = asyncio.create_task(target.post({}, b""))
-    await asyncio.wait({posting})
+    async with listening(Receiver()) as url:
+        target = Endpoint(url)
+        target._connection = SimpleNamespace(requests=SimpleNamespace(put=put))
+        posting = asyncio.create_task(target.post({}, b""))
+        await asyncio.wait({posting})
     assert posting.cancelled()
 
 
