@@ -34,8 +34,10 @@ STATEMENT_FORMATS: Final = (STATEMENT_FORMAT, DATED_FORMAT, CHANGED_DATED_FORMAT
 MAX_PAGE_ENTRIES: Final = 1_000
 CURSOR_PATTERN: Final = r"^[0-9]{4}-[0-9]{2}-[0-9]{2}\.[0-9]{1,18}\.[0-9]{1,9}(?!\n)$"
 DAY_PATTERN: Final = "^[0-9]{4}-[0-9]{2}-[0-9]{2}$"
+_HEX_PATTERN: Final = "^(?:[0-9a-f]{64})*(?:[0-9a-f]{2}){0,31}$"
+"""An even number of digits. Matching them only in pairs takes more than twice as long."""
 
-Hex = Annotated[str, Meta(pattern="^(?:[0-9a-f][0-9a-f])*$", description="Bytes in hex")]
+Hex = Annotated[str, Meta(pattern=_HEX_PATTERN, description="Bytes in hex")]
 Size = Annotated[
     int, Meta(ge=1, description="The number of blocks that the head covers, starting at block 0")
 ]
