@@ -11,7 +11,7 @@ import typer.main
 from bitnexus.cluster.cli.app import app
 from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.block import MAX_CHAIN_FORMAT
-from bitnexus.node.client.calls.search import SearchFilters
+from bitnexus.node.client.calls.arguments import SearchFilters
 from bitnexus.node.protocol.input.operations import Details
 
 if TYPE_CHECKING:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from functools import partial
 from typing import Final
 
 NODES_VARIABLE: Final = "BITNEXUS_NODES"
@@ -25,25 +26,19 @@ def environment_urls() -> list[str]:
     return split_urls(os.environ.get(NODES_VARIABLE, ""))
 
 
-def environment_incarnation() -> str | None:
-    """Return BITNEXUS_INCARNATION, or None if it is unset or empty."""
-    return os.environ.get(INCARNATION_VARIABLE, "").strip() or None
+def variable(name: str) -> str | None:
+    """Return an environment variable, or None if it is unset or empty."""
+    return os.environ.get(name, "").strip() or None
 
 
-def pinned_cluster_id() -> str | None:
-    """Return BITNEXUS_CLUSTER_ID, or None if it is unset or empty."""
-    return os.environ.get(CLUSTER_ID_VARIABLE, "").strip() or None
+pinned_cluster_id: Final = partial(variable, CLUSTER_ID_VARIABLE)
+environment_token: Final = partial(variable, TOKEN_VARIABLE)
 
 
 def clear_pins() -> None:
     """Unset the pinned ids and the token, for a command that uses only its own new cluster."""
     for name in (CLUSTER_ID_VARIABLE, INCARNATION_VARIABLE, TOKEN_VARIABLE):
         os.environ.pop(name, None)
-
-
-def environment_token() -> str | None:
-    """Return BITNEXUS_TOKEN, or None if it is unset or empty."""
-    return os.environ.get(TOKEN_VARIABLE, "").strip() or None
 
 
 def check_plain_http(host: str) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-__all__ = ["LazyModule", "asyncio", "ssl", "urllib_parse"]
+__all__ = ["LazyModule", "asyncio", "socket", "ssl", "urllib_parse"]
 
 
 class LazyModule:
@@ -19,19 +19,18 @@ class LazyModule:
 
     def __getattr__(self, name: str) -> object:
         """Import the module and cache the requested attribute."""
-        value: object = getattr(self._load(), name)
+        value: object = getattr(import_module(self._name), name)
         setattr(self, name, value)
         return value
-
-    def _load(self) -> object:
-        return import_module(self._name)
 
 
 if TYPE_CHECKING:
     import asyncio
+    import socket
     import ssl
     from urllib import parse as urllib_parse
 else:
     asyncio = LazyModule("asyncio")
+    socket = LazyModule("socket")
     ssl = LazyModule("ssl")
     urllib_parse = LazyModule("urllib.parse")

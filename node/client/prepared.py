@@ -7,7 +7,6 @@ fields, and the description is derived from those bytes, so an approver signs wh
 from __future__ import annotations
 
 import json
-from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, Self
 from uuid import UUID
@@ -23,7 +22,7 @@ from bitnexus.consensus.accounts.signatures import (
     with_signatures,
 )
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
-from bitnexus.node.client.calls.arguments import as_uuid, validating
+from bitnexus.node.client.calls.arguments import as_uuid, checking_arguments, validating
 from bitnexus.node.client.calls.records import record_operation, with_id
 from bitnexus.node.client.calls.write_requests import member_of, operation_of, request_of
 from bitnexus.node.client.errors import UsageError
@@ -41,7 +40,7 @@ from bitnexus.node.protocol.json_types import Hash, load_unique
 from bitnexus.node.protocol.shapes import NewTransaction
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterable, Sequence
 
     from bitnexus.node.protocol.input.signing import SignerLike
 
@@ -160,7 +159,7 @@ class Prepared:
 
     def sign(self, signer: SignerLike) -> Self:
         """Return a copy that also has the signatures of one or several signers."""
-        with _checking_signers():
+        with checking_arguments():
             signers = keyed_signers(signer)
         with validating():
             (raw,) = sign_all(bytes.fromhex(self.cluster_id), [self.raw], signers)
@@ -212,7 +211,7 @@ class PreparedGroup(Prepared):
 
     def sign(self, signer: SignerLike) -> Self:
         """Return a copy in which each member also has the signatures of one or several signers."""
-        with _checking_signers():
+        with checking_arguments():
             signers = list(keyed_signers(signer).values())
         return self._with(one.sign(signers) for one in self._members())
 
@@ -237,14 +236,6 @@ class _GroupRequest(msgspec.Struct, forbid_unknown_fields=True):
     operations: Annotated[
         list[Annotated[dict[str, Any], Meta(min_length=1, max_length=1)]], Meta(min_length=1)
     ]
-
-
-@contextmanager
-def _checking_signers() -> Iterator[None]:
-    try:
-        yield
-    except (TypeError, ValueError) as error:
-        raise UsageError(str(error)) from None
 
 
 def _encode_group(request: dict[str, Any]) -> list[Draft]:

@@ -39,9 +39,8 @@ from bitnexus.node.client.policy.messages import Request, RequestError
 from bitnexus.node.client.policy.outcomes import kind_of, problem_of
 from bitnexus.node.client.policy.urls import hide_passwords, origin_of
 from bitnexus.node.client.transport.asyncio_driver import AsyncioDriver
-from bitnexus.node.client.transport.connector import Connector
+from bitnexus.node.client.transport.connector import Connector, TrustStore
 from bitnexus.node.client.transport.http_transport import HttpTransport
-from bitnexus.node.client.transport.trust import TrustStore
 from bitnexus.node.config import join_address, url_of
 from bitnexus.node.peers.history_probe import fetch_history
 from bitnexus.node.protocol.problem_kinds import ProblemKind

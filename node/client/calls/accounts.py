@@ -45,11 +45,8 @@ class AccountReader:
         """Return one account. Only a valid read of the newest state may share a request."""
         path, call = f"{ACCOUNTS}/{path_segment(name)}", self._session.call()
         request = Request("GET", path, None, query, is_timed=True, subjects=[name])
-        if (
-            self._session.transport.shares_requests
-            and type(name) is str
-            and query.keys() <= _NEWEST
-        ):
+        may_share = self._session.transport.shares_requests and query.keys() <= _NEWEST
+        if may_share and type(name) is str:
             consistency, min_index = query.get("consistency", ""), query.get("min_index", "0")
             coalescer = self._coalescers.get((consistency, min_index != "0"))
             if coalescer and min_index.isascii() and min_index.isdigit():

@@ -13,7 +13,6 @@ from bitnexus.consensus.accounts import operations as terms
 from bitnexus.node.client import errors
 from bitnexus.node.client.calls import records
 from bitnexus.node.client.calls.arguments import LEDGER_PATH, as_id_bytes, path_segment, validating
-from bitnexus.node.client.calls.shared_requests import Write
 from bitnexus.node.client.calls.write_requests import operation_of
 from bitnexus.node.client.prepared import Prepared, PreparedGroup
 from bitnexus.node.protocol.account_types import Account, DeclinedError, PeriodLock, Transfer
@@ -36,6 +35,11 @@ _WRITES: Final = (
     *("record_transaction", "open_account", "update_account", "lock_period"),
     *("transfer", "capture", "void", "increase", "reverse"),
 )
+_SHAPES: Final[dict[Any, Any]] = {
+    terms.Movement: Transfer,
+    terms.Open | terms.Update: Account,
+    terms.LockPeriod: PeriodLock,
+}
 
 
 class _Builder(WriteMethods):
@@ -86,17 +90,11 @@ async def submit(
         raise_group_decline(results)
         return results
     await _require_signatures(session, writer.signers, [prepared.raw])
-    shapes: dict[Any, Any] = {
-        terms.Movement: Transfer,
-        terms.Open | terms.Update: Account,
-        terms.LockPeriod: PeriodLock,
-    }
     wanted = operation_of(prepared.raw).terms
-    shape = next((shape for kind, shape in shapes.items() if isinstance(wanted, kind)), Receipt)
+    shape = next((shape for kind, shape in _SHAPES.items() if isinstance(wanted, kind)), Receipt)
     source = IdSource(prepared.key, prepared.text_id, prepared.reopen)
-    result: Account | PeriodLock | Receipt | Transfer = await writer.decide(
-        Write(prepared.raw, source, shape), timeout_s
-    )
+    result: Account | PeriodLock | Receipt | Transfer
+    result = await writer.decide(prepared.raw, source, shape, timeout_s)
     return result
 
 

@@ -2,11 +2,12 @@
 
 Each block is delivered once, and its previous hash is checked. A filtered stream skips blocks, so
 the node checks the hash on each connect instead. `EventReader` parses WHATWG `text/event-stream`,
-except for byte order marks and bare carriage returns, which nodes never send.
+except for byte order marks, NUL in an id and bare carriage returns, which nodes never send.
 """
 
 from __future__ import annotations
 
+import re
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Generic, NamedTuple, Protocol, TypeVar
@@ -38,6 +39,7 @@ EventShape = TypeVar("EventShape", bound=_Block)
 
 _POSITION_LOST: Final = TYPE_PREFIX + ProblemKind.POSITION_LOST
 _EVENTS: Final = "/api/v1/ledger/events"
+_BLANK_LINE: Final = re.compile(rb"\n\r?\n")
 _STEADY_S: Final = 9.0
 """A stream that lasts this long counts as healthy, even if it delivered no block."""
 _SILENCE_S: Final = 7.0
@@ -63,58 +65,34 @@ class EventReader:
 
     def __init__(self, *, max_bytes: int = MAX_EVENT_BYTES) -> None:
         self._max_bytes = max_bytes
-        self._parts: list[bytes] = []
-        self._line_bytes = 0
-        self._size_bytes = 0
+        self._buffer = bytearray()
         self._id = ""
-        self._kind = ""
-        self._data: list[bytes] = []
-        self._has_id = False
 
     def feed(self, received: bytes) -> list[StreamEvent]:
         """Parse received bytes and return the completed events. Raises StreamError."""
-        events: list[StreamEvent] = []
-        *lines, rest = received.split(b"\n")
-        for line in lines:
-            # A long line arrives in many parts. Join them only once.
-            whole = b"".join((*self._parts, line)) if self._parts else line
-            self._parts, self._line_bytes = [], 0
-            self._take_line(whole.removesuffix(b"\r"), events)
-        if rest:
-            self._parts.append(rest)
-            self._line_bytes += len(rest)
-        if self._line_bytes + self._size_bytes > self._max_bytes:
+        events = []
+        searched = max(0, len(self._buffer) - 2)  # a long event arrives in many parts
+        self._buffer += received
+        while end := _BLANK_LINE.search(self._buffer, searched):
+            events.append(self._parse(bytes(self._buffer[: end.start()])))
+            del self._buffer[: end.end()]
+            searched = 0
+        if len(self._buffer) > self._max_bytes:
             raise StreamError(f"an event has more than {self._max_bytes} bytes")
-        return events
+        return list(filter(None, events))
 
-    def _take_line(self, line: bytes, events: list[StreamEvent]) -> None:
-        if not line:
-            if self._data or self._has_id:
-                data = b"\n".join(self._data) if self._data else None
-                events.append(StreamEvent(self._id, self._kind or "message", data))
-            self._kind, self._data, self._size_bytes, self._has_id = "", [], 0, False
-            return
-        name, _, value = line.partition(b":")
-        value = value.removeprefix(b" ")
-        self._size_bytes += len(value)
-        match name:
-            case b"data":
-                self._data.append(value)
-            case b"event":
-                self._kind = _text(value)
-            case b"id" if b"\0" not in value:
-                self._id, self._has_id = _text(value), True
-            case b"":
-                self._size_bytes -= len(value)  # a comment is not kept
-            case _:
-                pass
-
-
-def _text(value: bytes) -> str:
-    try:
-        return value.decode()
-    except UnicodeDecodeError as error:
-        raise StreamError("the event stream is not valid UTF-8") from error
+    def _parse(self, text: bytes) -> StreamEvent | None:
+        lines = (line.removesuffix(b"\r").partition(b":") for line in text.split(b"\n"))
+        fields = [(name, value.removeprefix(b" ")) for name, _, value in lines]
+        data, last = [value for name, value in fields if name == b"data"], dict(fields)
+        if not data and b"id" not in last:
+            return None
+        try:
+            self._id = last[b"id"].decode() if b"id" in last else self._id
+            kind = last.get(b"event", b"").decode() or "message"
+        except UnicodeDecodeError as error:
+            raise StreamError("the event stream is not valid UTF-8") from error
+        return StreamEvent(self._id, kind, b"\n".join(data) if data else None)
 
 
 class BlockStream(Generic[EventShape]):
@@ -136,7 +114,7 @@ class BlockStream(Generic[EventShape]):
         With `repeats_previous`, a filtered stream starts at the block that has `previous_hash`.
         """
         _check_arguments(first, filters or {})
-        if previous_hash is not None and (first is None or first < 1):
+        if previous_hash is not None and not first:
             raise UsageError("previous_hash requires a from_index of 1 or more")
         self._session = session
         self._next = first - 1 if first and repeats_previous else first
@@ -240,9 +218,7 @@ def _end_error(event: StreamEvent) -> PositionError | StreamError:
         reason = msgspec.json.decode(event.data or b"", type=_Reason)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return StreamError(f"the stream ended with {event.kind[:40]!r}")
-    if reason.type == _POSITION_LOST:
-        return PositionError(reason.detail)
-    return StreamError(reason.detail)
+    return (PositionError if reason.type == _POSITION_LOST else StreamError)(reason.detail)
 
 
 class _Reason(msgspec.Struct):
@@ -251,7 +227,6 @@ class _Reason(msgspec.Struct):
 
 
 def _check_arguments(first: object, filters: Mapping[str, object]) -> None:
-    """Raise UsageError for an invalid first index or filter value."""
     if first is not None and (not isinstance(first, int) or first < 0):
         raise UsageError(f"from_index must be an integer of 0 or more, not {first!r}")
     for name, text in filters.items():

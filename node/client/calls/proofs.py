@@ -8,15 +8,8 @@ from typing import TYPE_CHECKING, BinaryIO
 
 import msgspec
 
-from bitnexus.node.client.calls.arguments import (
-    LEDGER_PATH,
-    Moment,
-    as_hash,
-    as_uuid,
-    moment_text,
-    path_segment,
-    query_of,
-)
+from bitnexus.node.client.calls import arguments
+from bitnexus.node.client.calls.arguments import LEDGER_PATH, Moment, as_uuid, query_of
 from bitnexus.node.client.errors import NotFoundError, NotProvedError, ProtocolError, UsageError
 from bitnexus.node.proofs import decisions, shapes, verify
 from bitnexus.node.proofs.errors import PolicyError
@@ -43,7 +36,7 @@ class Prover:
         self, session: Session, cluster_id: HashLike | None, policy: Policy | None, size: int | None
     ) -> None:
         self._session = session
-        self._given_id = None if cluster_id is None else as_hash("cluster_id", cluster_id)
+        self._given_id = None if cluster_id is None else arguments.as_hash("cluster_id", cluster_id)
         self._policy = policy
         self._size = size
         self._query = query_of(size=size) | policy_parameters(policy)
@@ -84,10 +77,9 @@ class Prover:
         wanted = as_uuid(operation_id)
         query = self._query | query_of(account=account, author="true" if author else None)
         response = await self._session.fetch(f"{LEDGER_PATH}proofs/{wanted}/decision", query)
+        content = response.content
         try:
-            content = (
-                decisions.without_balance(response.content) if account is None else response.content
-            )
+            content = decisions.without_balance(content) if account is None else content
             proved = decisions.verify_decision(
                 content, cluster_id=self._cluster_id, allow=allow, policy=self._policy
             )
@@ -122,9 +114,9 @@ class Prover:
         if short and by != "date":
             raise UsageError('a short proof selects by booking date. Pass days, without by="time"')
         short = by == "date" if short is None else bool(short)
-        first, last = map(moment_text, period)
+        first, last = map(arguments.moment_text, period)
         wanted = (account, balance_only, short, by, *_period(first, last, by))
-        path = f"{LEDGER_PATH}accounts/{path_segment(account)}/proof"
+        path = f"{LEDGER_PATH}accounts/{arguments.path_segment(account)}/proof"
         query = query_of(**{"from": first}, to=last, balance_only=str(balance_only).lower(), by=by)
         query |= query_of(short=str(short).lower() if by == "date" else None) | self._query
         response = await self._session.fetch(path, query)
@@ -222,10 +214,8 @@ async def _keys(session: Session, keys: Collection[HashLike] | None) -> Collecti
     if keys is None:
         listed = await session.get("/api/v1/cluster/members", MemberList, {}, is_timed=False)
         return [bytes.fromhex(member.public_key) for member in listed.members]
-    try:
+    with arguments.checking_arguments("each key "):
         return [to_public_key(key) for key in keys]
-    except ValueError as error:
-        raise UsageError(f"each key {error}") from None
 
 
 def _check_size(response: Response, signed: Head, size: int | None) -> None:
@@ -241,10 +231,8 @@ def _not_proved(response: Response, error: ValueError) -> NotProvedError:
 
 
 def _period(first: str | None, last: str | None, by: str) -> tuple[int | str | None, ...]:
-    try:
+    with arguments.checking_arguments("the start or end of a period "):
         if by == "date":
             return tuple(text and parse_moment(text, needs_day=True).day for text in (first, last))
         first_us = None if first is None else parse_moment(first).first_us
         return shapes.period_of(first_us, None if last is None else parse_moment(last).end_us)
-    except ValueError as error:
-        raise UsageError(f"the start or end of a period {error}") from None

@@ -55,10 +55,9 @@ def with_id(new: NewTransaction) -> NewTransaction:
     """Return the transaction with UUIDs as its `id` and `if_last`. Raises InvalidContentError."""
     given, last = None if new.id is UNSET else new.id, new.if_last
     warn_if_ambiguous(given)
+    key = None if new.key is UNSET else new.key
     with validating():
-        identifier = choose_id(
-            given, user_id=new.user_id, key=None if new.key is UNSET else new.key
-        )
+        identifier = choose_id(given, user_id=new.user_id, key=key)
     if last is not UNSET and last is not None:
         try:
             last = UUID(bytes=id_bytes(last))
@@ -92,15 +91,6 @@ def record_operation(new: NewTransaction) -> bytes:
         return attach_signatures(raw, new.signatures, has_id=True) if new.signatures else raw
 
 
-def as_recorded(new: NewTransaction, raw: bytes) -> NewTransaction:
-    """Return the transaction with a copy of its payload, decoded from the canonical bytes.
-
-    Every attempt must send the same content, even if the caller mutates the original payload.
-    """
-    payload = msgspec.msgpack.decode(decode_transaction(raw).payload)
-    return replace(new, payload=payload)
-
-
 def checked_records(transactions: Iterable[NewTransaction]) -> list[NewTransaction]:
     """Validate and copy the records of a batch, and assign missing ids. Raises UsageError."""
     if not isinstance(transactions, Iterable):
@@ -110,7 +100,9 @@ def checked_records(transactions: Iterable[NewTransaction]) -> list[NewTransacti
         if not isinstance(new, NewTransaction):
             raise UsageError(f"transaction {position} must be a NewTransaction, not {type(new)}")
         identified = with_id(new)
-        checked.append(as_recorded(identified, canonical_bytes(identified)))
+        # Every attempt must send the same content, even if the caller mutates its payload.
+        payload = msgspec.msgpack.decode(decode_transaction(canonical_bytes(identified)).payload)
+        checked.append(replace(identified, payload=payload))
     return checked
 
 
@@ -123,19 +115,10 @@ def decoded_records(raws: Sequence[bytes], keys: Sequence[str | None]) -> list[N
     ]
 
 
-def record_request(new: NewTransaction) -> Request:
-    """Return the request for one record."""
-    path, body = f"{LEDGER_PATH}transactions", msgspec.json.encode(new)
-    return Request("POST", path, body, is_timed=True, subjects=[str(new.id)])
-
-
 def records_request(news: Sequence[NewTransaction]) -> Request:
     """Return the request for a batch. It has the keys, which a token with strict ids needs."""
     sent = [replace(new, id=UNSET) if new.key else new for new in news]  # a key implies its id
-    path, body = (
-        f"{LEDGER_PATH}transaction-batches",
-        msgspec.json.encode(shapes.NewBatch(transactions=sent)),
-    )
+    path, body = f"{LEDGER_PATH}transaction-batches", msgspec.json.encode({"transactions": sent})
     return Request("POST", path, body, is_timed=True, subjects=[str(news[0].id)])
 
 

@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
 from bitnexus.node.client import environment
 from bitnexus.node.client.calls.arguments import as_hash, as_seconds, query_of
+from bitnexus.node.client.environment import CLUSTER_ID_VARIABLE, INCARNATION_VARIABLE
 from bitnexus.node.client.errors import UsageError
 from bitnexus.node.client.policy.cluster_pin import ClusterPin
 from bitnexus.node.client.policy.messages import Request, Response
 from bitnexus.node.client.policy.outcomes import accepted, decode_body
 from bitnexus.node.client.policy.urls import origin_of
 from bitnexus.node.client.tracing import traced
-from bitnexus.node.client.transport.connector import Connector, Driver
+from bitnexus.node.client.transport.connector import Connector, Driver, TrustStore
 from bitnexus.node.client.transport.http_transport import HttpTransport, Transport
-from bitnexus.node.client.transport.trust import TrustStore
 from bitnexus.node.protocol.shapes import Cluster
 
 if TYPE_CHECKING:
@@ -71,9 +72,8 @@ class Session:
     async def cluster_id(self, timeout_s: float | None) -> str:
         """Return the pinned cluster id. Without a pin, the first node that responds sets it."""
         if (pin := self.http.pin).cluster_id is None:
-            response = await self.transport.exchange(
-                Request("GET", "/api/v1/cluster"), self.call(timeout_s)
-            )
+            request = Request("GET", "/api/v1/cluster")
+            response = await self.transport.exchange(request, self.call(timeout_s))
             pin.cluster_id = decode_body(response, Cluster).cluster_id
         return pin.cluster_id
 
@@ -91,18 +91,31 @@ async def all_pages(
         after, min_index = page.next, page.read_index
 
 
+async def all_items(
+    read: Callable[..., Awaitable[msgspec.Struct]],
+    field: str,
+    consistency: str,
+    page_size: int,
+    min_index: int | None = None,
+) -> AsyncIterator[Any]:
+    """Yield the items in `field` of all pages that a `*_page` method returns."""
+    async for page in all_pages(partial(read, consistency=consistency, limit=page_size), min_index):
+        for item in getattr(page, field):
+            yield item
+
+
 def configured_pin(cluster_id: HashLike | None, incarnation: HashLike | None) -> ClusterPin:
     """Return the pin for a client's arguments and the environment. Raises UsageError."""
     named = environment.pinned_cluster_id()
-    pin = ClusterPin(None if cluster_id is None else as_hash("cluster_id", cluster_id).hex())
-    if named and pin.cluster_id is None:
-        pin.cluster_id = as_hash(environment.CLUSTER_ID_VARIABLE, named).hex()
-    is_other_cluster = cluster_id is not None and named and named.lower() != pin.cluster_id
-    if incarnation is not None:
-        pin.fix_incarnation(as_hash("incarnation", incarnation).hex())
-    elif not is_other_cluster and (named := environment.environment_incarnation()):
-        pin.fix_incarnation(as_hash(environment.INCARNATION_VARIABLE, named).hex())
-    return pin
+    pinned = _given_hash("cluster_id", cluster_id) or _given_hash(CLUSTER_ID_VARIABLE, named)
+    fixed = _given_hash("incarnation", incarnation)
+    if fixed is None and (named is None or named.lower() == pinned):
+        fixed = _given_hash(INCARNATION_VARIABLE, environment.variable(INCARNATION_VARIABLE))
+    return ClusterPin(pinned, fixed)
+
+
+def _given_hash(name: str, given: HashLike | None) -> str | None:
+    return None if given is None else as_hash(name, given).hex()
 
 
 def configured_transport(
@@ -133,6 +146,5 @@ def configured_transport(
         if origin.scheme == "http" and (token or origin.user):
             environment.check_plain_http(origin.host)
     tls = TrustStore(ca_file) if any(origin.scheme == "https" for origin in origins) else None
-    return HttpTransport(
-        urls, driver, Connector(driver, tls).connect, pin, token=token, audit=audit
-    )
+    connect = Connector(driver, tls).connect
+    return HttpTransport(urls, driver, connect, pin, token=token, audit=audit)

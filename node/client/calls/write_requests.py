@@ -13,14 +13,11 @@ from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.transaction import decode_transaction
 from bitnexus.node.client.calls.arguments import LEDGER_PATH, path_segment
 from bitnexus.node.client.policy.messages import Request
-from bitnexus.node.protocol.input.operation_lists import items_of
 from bitnexus.node.protocol.input.signing import listed_signatures
 from bitnexus.node.protocol.input.times import time_text
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from bitnexus.node.protocol.input.identifiers import IdSource
     from bitnexus.node.protocol.input.operation_lists import Draft
 
@@ -40,9 +37,8 @@ def operation_of(raw: bytes) -> terms.Operation:
     if raw.startswith(OPERATION_MARK):
         return terms.decode_operation(raw)
     record = decode_transaction(raw)
-    return terms.Operation(
-        record.id, record.user_id, record.kind, record.payload, terms.Record(), ()
-    )
+    fields = record.id, record.user_id, record.kind, record.payload
+    return terms.Operation(*fields, terms.Record(), ())
 
 
 def single_request(raw: bytes, source: IdSource) -> Request:
@@ -77,11 +73,8 @@ def _body(raw: bytes, operation: terms.Operation, uuid: str, source: IdSource) -
         body |= _drawn(options.draw) if options.draw else {"postings": _lines(wanted.postings)}
         body["hold_s"], body["if_version"] = wanted.hold_s, dict(wanted.if_version) or None
     elif isinstance(wanted, terms.RecordTerms):
-        kept = {
-            "user_id": operation.user_id,
-            "kind": operation.kind,
-            "payload": body.pop("metadata"),
-        }
+        kept = {"user_id": operation.user_id, "kind": operation.kind, "payload": payload}
+        del body["metadata"]
         if isinstance(wanted, terms.Condition):
             kept["if_last"] = wanted.last and UUID(bytes=wanted.last)
     elif isinstance(wanted, _OF_ACCOUNT):
@@ -95,7 +88,7 @@ def _body(raw: bytes, operation: terms.Operation, uuid: str, source: IdSource) -
         kept |= _conditions_and_controls(options)
     if operation.signatures:
         kept["signatures"] = listed_signatures(raw)
-    return {name: body[name] for name in body if body[name] is not None} | kept
+    return {name: value for name, value in body.items() if value is not None} | kept
 
 
 def _account_fields(account: str, wanted: terms.Open | terms.Update) -> dict[str, Any]:
@@ -133,14 +126,6 @@ def member_of(draft: Draft) -> dict[str, dict[str, Any]]:
     return {kind: body}
 
 
-def batch_items(drafts: Sequence[Draft]) -> list[dict[str, Any]]:
-    """Return the `operations` of a batch, in which each group is one item."""
-    return [
-        {"atomic": list(map(member_of, item))} if item[0].group_size else member_of(item[0])
-        for item in items_of(drafts)
-    ]
-
-
 def _conditions_and_controls(options: terms.Options) -> dict[str, Any]:
     """Return the fields that are set. "none" removes a ceiling or a freeze."""
     until_us = options.valid_until_us
@@ -162,7 +147,7 @@ def _drawn(draw: terms.Draw) -> dict[str, Any]:
 
 
 def _lines(postings: tuple[terms.Posting, ...]) -> list[dict[str, str]]:
-    return list(map(msgspec.structs.asdict, postings))
+    return [{"account": p.account, "amount": p.amount, "currency": p.currency} for p in postings]
 
 
 def _bounds(available: terms.AvailableRange) -> dict[str, str]:

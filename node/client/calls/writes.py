@@ -8,33 +8,35 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
+from bitnexus.consensus.accounts.operations import MAX_BATCH_OPERATIONS
+from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.client import errors
-from bitnexus.node.client.calls import records, shared_requests
+from bitnexus.node.client.calls import records
 from bitnexus.node.client.calls.arguments import LEDGER_PATH, validating
-from bitnexus.node.client.calls.coalescing import Coalescer
-from bitnexus.node.client.calls.shared_requests import GroupWrite, Write, listed_results
+from bitnexus.node.client.calls.coalescing import MAX_TOGETHER, MAX_TOGETHER_BYTES, Coalescer
 from bitnexus.node.client.calls.transfer_batches import plain_batch
-from bitnexus.node.client.calls.write_requests import (
-    batch_items,
-    member_of,
-    request_of,
-    single_request,
-)
+from bitnexus.node.client.calls.write_requests import member_of, request_of, single_request
 from bitnexus.node.client.policy.messages import Request, Response
-from bitnexus.node.client.policy.outcomes import Batch, check_results, decode_body, write_error
-from bitnexus.node.protocol.account_shapes import read_listed, read_result
-from bitnexus.node.protocol.account_types import Account, ReplayedTransfer, Transfer
-from bitnexus.node.protocol.input import account_requests
+from bitnexus.node.client.policy.outcomes import (
+    RETRIED,
+    Batch,
+    check_results,
+    decode_body,
+    write_error,
+)
+from bitnexus.node.protocol.account_shapes import FailedTransfer, read_listed, read_result
+from bitnexus.node.protocol.account_types import Account, DeclinedError, ReplayedTransfer, Transfer
+from bitnexus.node.protocol.input import account_requests, operation_lists
 from bitnexus.node.protocol.input.account_requests import NewTransfer, check_batch_size
 from bitnexus.node.protocol.input.identifiers import IdSource, warn_if_ambiguous
-from bitnexus.node.protocol.input.operation_lists import Draft, check_signed_size, first_with_id
 from bitnexus.node.protocol.input.signing import KeyedSigners, listed_signatures, sign_all
 from bitnexus.node.protocol.input.uuid7 import uuid_texts
+from bitnexus.node.protocol.operation_results import DeclinedTransfer, OperationResult
 from bitnexus.node.protocol.shapes import NewTransaction, Receipt
 
 if TYPE_CHECKING:
@@ -42,10 +44,26 @@ if TYPE_CHECKING:
 
     from bitnexus.node.client.calls.session import Session
     from bitnexus.node.client.policy.failover import Call
+    from bitnexus.node.protocol.input.operation_lists import Draft
 
 
+_Shape = TypeVar("_Shape", bound=msgspec.Struct)
+
+_TRANSFER: Final = msgspec.json.Decoder(Transfer)
 _SHARED_SHAPES: Final = (Transfer, Account)
 """The results that `POST /operations` can return."""
+
+
+class Write(msgspec.Struct, gc=False):
+    """An operation or a plain record, and the type of its result."""
+
+    raw: bytes
+    source: IdSource
+    shape: type[msgspec.Struct]
+
+
+class _Results(msgspec.Struct):
+    results: list[msgspec.Raw]
 
 
 class _Transfers(msgspec.Struct):
@@ -58,9 +76,8 @@ class Writer:
     def __init__(self, session: Session, signers: KeyedSigners) -> None:
         self.signers = signers
         self._session = session
-        send_writes = partial(shared_requests.send_writes, session)
-        self._operations = Coalescer(session.transport, self._send_operation, send_writes)
-        self._records = Coalescer(session.transport, self._send_record, self._send_records)
+        self._operations = Coalescer(session.transport, self._send_write, self._send_operations)
+        self._records = Coalescer(session.transport, self._send_write, self._send_records)
 
     async def sign(self, raws: list[bytes], timeout_s: float | None) -> list[bytes]:
         """Add the client's signatures. Call this before the first attempt, and never in a retry."""
@@ -75,25 +92,27 @@ class Writer:
         raws = await self.sign([draft.raw for draft in drafts], timeout_s)
         return [draft._replace(raw=raw) for draft, raw in zip(drafts, raws, strict=True)]
 
-    async def decide(self, write: Write, timeout_s: float | None) -> Any:  # noqa: ANN401 - `write.shape`
+    async def decide(
+        self, raw: bytes, source: IdSource, shape: type[_Shape], timeout_s: float | None
+    ) -> _Shape:
         """Sign and record one operation."""
         if self.signers:
-            write = Write((await self.sign([write.raw], timeout_s))[0], write.source, write.shape)
-        call = self._session.call(timeout_s)
-        if write.shape in _SHARED_SHAPES:
-            return await self._operations.call(write, len(write.raw), call)
-        return await self._send_operation(write, call)
+            (raw,) = await self.sign([raw], timeout_s)
+        write, call = Write(raw, source, shape), self._session.call(timeout_s)
+        if self._session.transport.shares_requests and shape in _SHARED_SHAPES:
+            result: _Shape = await self._operations.call(write, len(raw), call)
+        else:
+            result = await self._send_one(write, call)
+        return result
 
     async def record(self, new: NewTransaction, timeout_s: float | None) -> Receipt:
-        """Record one plain record, which has its id."""
-        receipt: Receipt
+        """Record one record, which has its id."""
+        raw, source = records.record_operation(new), IdSource(new.key or None)
         if new.if_last is not msgspec.UNSET or self.signers:
             # An operation would limit the size of a shared batch of records.
-            write = Write(records.record_operation(new), IdSource(new.key or None), Receipt)
-            receipt = await self.decide(write, timeout_s)
-        else:
-            raw, call = records.canonical_bytes(new), self._session.call(timeout_s)
-            receipt = await self._records.call(records.as_recorded(new, raw), len(raw), call)
+            return await self.decide(raw, source, Receipt, timeout_s)
+        call = self._session.call(timeout_s)
+        receipt: Receipt = await self._records.call(Write(raw, source, Receipt), len(raw), call)
         return receipt
 
     async def record_batch(
@@ -135,11 +154,10 @@ class Writer:
         if not is_dry_run:  # a node could record a signed dry run
             drafts = await self.sign_drafts(drafts, timeout_s)
         with validating():
-            check_signed_size(drafts, is_atomic=is_atomic)
+            operation_lists.check_signed_size(drafts, is_atomic=is_atomic)
         call = self._session.call(timeout_s)
         if is_atomic and not is_dry_run:
-            group = GroupWrite(drafts)
-            results: list[Any] = await self._operations.call(group, group.size_bytes, call)
+            results: list[Any] = await self._operations.call(drafts, _group_bytes(drafts), call)
             return results
         return await self._send_list(drafts, call, is_atomic=is_atomic, is_dry_run=is_dry_run)
 
@@ -157,39 +175,58 @@ class Writer:
         content = msgspec.json.encode({"transfers": bodies})
         return content, uuid_texts(list(map(transaction_id, raws)))
 
-    def _send_operation(self, write: Write | GroupWrite, call: Call) -> Awaitable[Any]:
-        if isinstance(write, GroupWrite):
-            return self._send_list(write.members, call, is_atomic=True, is_dry_run=False)
-        return self._send_one(single_request(write.raw, write.source), write.shape, call)
+    def _send_write(self, write: Write | Sequence[Draft], call: Call) -> Awaitable[Any]:
+        if isinstance(write, Write):
+            return self._send_one(write, call)
+        return self._send_list(write, call, is_atomic=True, is_dry_run=False)
 
-    def _send_record(self, new: NewTransaction, call: Call) -> Awaitable[Any]:
-        return self._send_one(records.record_request(new), Receipt, call)
-
-    async def _send_records(self, news: list[NewTransaction], call: Call) -> Sequence[object]:
-        outcomes = records.receipts_in(
-            await self._session.transport.exchange(records.records_request(news), call)
-        )
+    async def _send_records(self, writes: Sequence[Any], call: Call) -> Sequence[object]:
+        news = records.decoded_records([w.raw for w in writes], [w.source.key for w in writes])
+        response = await self._session.transport.exchange(records.records_request(news), call)
+        outcomes = records.receipts_in(response)
         check_results(outcomes, msgspec.to_builtins([new.id for new in news]))
         return outcomes
+
+    async def _send_operations(
+        self, writes: Sequence[Write | Sequence[Draft]], call: Call
+    ) -> list[object]:
+        """Send single operations and atomic groups in one request. See `Coalescer`."""
+        singles = [write for write in writes if isinstance(write, Write)]
+        groups = [write for write in writes if not isinstance(write, Write)]
+        body: dict[str, Any] = {
+            "operations": [dict([request_of(w.raw, w.source)]) for w in singles]
+        }
+        if groups:
+            body["groups"] = [list(map(member_of, members)) for members in groups]
+        raws = [write.raw for write in singles] + [draft.raw for group in groups for draft in group]
+        ids = uuid_texts(list(map(transaction_id, raws)))
+        response = await self._session.transport.exchange(_post("operations", body, ids[:1]), call)
+        check_results(results := _results_in(response, _read_listed), ids)
+        of_singles, of_members = iter(results), iter(results[len(singles) :])
+        return [
+            _outcome(write, next(of_singles))
+            if isinstance(write, Write)
+            else _group_outcome([next(of_members) for _ in write])
+            for write in writes
+        ]
 
     async def _send_list(
         self, drafts: Sequence[Draft], call: Call, *, is_atomic: bool, is_dry_run: bool
     ) -> list[Any]:
-        members = list(map(member_of, drafts)) if is_atomic else batch_items(drafts)
+        members = list(map(member_of, drafts)) if is_atomic else _batch_items(drafts)
         body = {"operations": members, "atomic": is_atomic, "dry_run": is_dry_run}
         ids = uuid_texts([transaction_id(draft.raw) for draft in drafts])
-        request = shared_requests.operations_request(body, ids)
-        read = partial(listed_results, read=lambda text: read_listed(msgspec.json.decode(text)))
+        request, read = _post("operations", body, ids), partial(_results_in, read=_read_listed)
         try:
             return await self._send_batch(ids, lambda _: (range(len(ids)), request), read, call)
         except errors.BatchError as error:
             outcomes = tuple(map(_as_unrecorded, error.outcomes)) if is_dry_run else error.outcomes
             if is_atomic:  # all members have the same error
-                raise outcomes[first_with_id(drafts)] from None
+                raise outcomes[operation_lists.first_with_id(drafts)] from None
             raise errors.BatchError(outcomes) from None
 
-    async def _send_one(self, request: Request, shape: type[msgspec.Struct], call: Call) -> object:
-        """Send a single write, whose id is the first subject of `request`."""
+    async def _send_one(self, write: Write, call: Call) -> Any:  # noqa: ANN401 - `write.shape`
+        request, shape = single_request(write.raw, write.source), write.shape
         identifier = request.subjects[0] or ""
         try:
             response = await self._session.transport.exchange(request, call)
@@ -219,9 +256,8 @@ class Writer:
         while batch.pending:
             places, request = request_for(batch.pending)
             try:
-                batch.settle(
-                    places, read(await self._session.transport.exchange(request, call)), monotonic()
-                )
+                response = await self._session.transport.exchange(request, call)
+                batch.settle(places, read(response), monotonic())
             except errors.LedgerClientError as error:
                 batch.fail(error)
         return batch.results()
@@ -229,17 +265,83 @@ class Writer:
 
 def _encode(number: int, new: NewTransfer) -> bytes:
     if not isinstance(new, NewTransfer):
-        raise errors.UsageError(
-            f"transfer {number} must be a NewTransfer, not {type(new).__name__}"
-        )
+        kind = type(new).__name__
+        raise errors.UsageError(f"transfer {number} must be a NewTransfer, not {kind}")
     with validating(f"transfers[{number}]."):
         return account_requests.signed_as(account_requests.encode_transfer(new), new)
+
+
+def _group_bytes(members: Sequence[Draft]) -> int:
+    """Return a group's size, raised so that a full request meets the limits on all its groups."""
+    share = max(
+        1 / operation_lists.MAX_GROUPS, len(members) / (MAX_BATCH_OPERATIONS - MAX_TOGETHER)
+    )
+    return max(int(share * MAX_TOGETHER_BYTES) + 1, sum(len(draft.raw) for draft in members))
+
+
+def _batch_items(drafts: Sequence[Draft]) -> list[dict[str, Any]]:
+    """Return the `operations` of a batch, in which each group is one item."""
+    return [
+        {"atomic": list(map(member_of, item))} if item[0].group_size else member_of(item[0])
+        for item in operation_lists.items_of(drafts)
+    ]
+
+
+def _post(route: str, body: dict[str, Any], ids: Sequence[str]) -> Request:
+    """Return a request whose first result must have one of the `ids`."""
+    content = msgspec.json.encode(body)
+    return Request("POST", LEDGER_PATH + route, content, is_timed=True, subjects=ids)
+
+
+def _results_in(response: Response, read: Callable[[Any], object]) -> list[Any]:
+    """Decode the `results` of a response. `read` converts the JSON of one. Raises ProtocolError."""
+    results = decode_body(response, _Results).results
+    try:
+        return list(map(read, results))
+    except (ValueError, *DECODE_ERRORS) as error:
+        raise errors.ProtocolError(
+            f"{response.host} returned an invalid result: {error}"
+        ) from error
+
+
+def _read_listed(text: msgspec.Raw) -> object:
+    try:  # an accepted transfer needs only one pass
+        transfer = _TRANSFER.decode(text)
+    except msgspec.ValidationError:
+        transfer = None
+    return transfer if transfer and not transfer.reason else read_listed(msgspec.json.decode(text))
+
+
+def _group_outcome(results: list[Any]) -> object:
+    """Return a group's results or its problem. A rejected group is sent again alone."""
+    for result in results:
+        if isinstance(result, FailedTransfer):
+            return result.problem if result.problem.status in RETRIED else None
+    return results
+
+
+def _outcome(write: Write, result: object) -> object:
+    """Convert one result to the outcome of the single request. Raises ProtocolError."""
+    if isinstance(result, FailedTransfer):
+        return result.problem
+    if isinstance(result, DeclinedTransfer | OperationResult) and result.reason is not None:
+        return DeclinedError(
+            result.reason,
+            result.id,
+            account=result.account,
+            available=result.available,
+            message=result.detail,
+        )
+    value = result.state if isinstance(result, OperationResult) else result
+    if not isinstance(value, write.shape):
+        raise errors.ProtocolError(f"received a result that is not of type {write.shape.__name__}")
+    return value
 
 
 def _transfers_in(response: Response) -> Sequence[object]:
     with suppress(errors.ProtocolError):  # one pass is faster, but cannot read a failed transfer
         return decode_body(response, _Transfers).results
-    return listed_results(response, lambda text: read_result(msgspec.json.decode(text)))
+    return _results_in(response, lambda text: read_result(msgspec.json.decode(text)))
 
 
 def _as_unrecorded(outcome: Any) -> Any:  # noqa: ANN401 - see `BatchError.outcomes`

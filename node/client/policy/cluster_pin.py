@@ -21,18 +21,15 @@ if TYPE_CHECKING:
 class ClusterPin:
     """One client's cluster id and incarnation in hex, and the result of checking each node."""
 
-    def __init__(self, cluster_id: str | None = None) -> None:
+    def __init__(self, cluster_id: str | None = None, incarnation: str | None = None) -> None:
+        """With `incarnation`, the pin accepts no later incarnation."""
         self.cluster_id = cluster_id
-        self.incarnation: str | None = None
-        self._follows_recoveries = True
+        self.incarnation = incarnation
+        self._follows_recoveries = incarnation is None
         self.checked: set[str] = set()
         """The nodes that can receive requests."""
         self._foreign: set[str] = set()
         self._lock = RLock()
-
-    def fix_incarnation(self, incarnation: str) -> None:
-        """Accept only this incarnation, and no later one."""
-        self.incarnation, self._follows_recoveries = incarnation, False
 
     def admit(self, node: str, incarnations: Sequence[str]) -> bool:
         """Return whether a node belongs to the pinned history, and follow the node's recoveries.

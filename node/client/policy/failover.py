@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
+from functools import lru_cache
 from math import inf
 from typing import Any, Final
 
@@ -95,7 +96,7 @@ class Nodes:
         """The call that has sent the latest copy."""
         self._names = [""] * len(urls)
         self._seen_at = [-inf] * len(urls)
-        self._preferred: list[str] = []
+        self._preferred: Sequence[str] = []
         self._salt = random()  # independent clients rank the preferred nodes differently
         self._home = 0
         """The address that a slow node has made a reader leave. It may be the nearest."""
@@ -107,7 +108,7 @@ class Nodes:
             self.current, self._preferred, self._home_at = self._home, [], inf
         current, preferred = self.current, self._preferred
         is_preferred = not preferred or preferred[0] == self._names[current]
-        if is_preferred and not self._is_avoided(current, now):
+        if is_preferred and now >= self.failed_at[current] + AVOID_S:
             return current
         return self.order(now)[0]
 
@@ -115,7 +116,7 @@ class Nodes:
         """Return all addresses, the best first."""
         count = len(self.urls)
         ring = [(self.current + step) % count for step in range(count)]
-        usable = [node for node in ring if not self._is_avoided(node, now)]
+        usable = [node for node in ring if now >= self.failed_at[node] + AVOID_S]
         avoided = sorted(set(ring).difference(usable), key=self.failed_at.__getitem__)
         unseen = [node for node in usable if now > self._seen_at[node] + _REVISIT_S]
         for name in self._preferred:
@@ -128,10 +129,7 @@ class Nodes:
         self.failed_at[node], self._seen_at[node], self._names[node] = -inf, now, name
         if node != self.current and node != self.first(now):
             return
-        names = prefer.replace(",", " ").split()
-        if len(names) > 1:
-            names.sort(key=lambda other: hash((self._salt, other)))
-        self.current, self._preferred = node, names
+        self.current, self._preferred = node, (names := _ranked(prefer, self._salt))
         if is_read and names and name not in names:
             self._home, self._home_at = node, now + _REVISIT_S
 
@@ -142,8 +140,10 @@ class Nodes:
             self._preferred = []
             self.current = self.order(now)[0]
 
-    def _is_avoided(self, node: int, now: float) -> bool:
-        return now < self.failed_at[node] + AVOID_S
+
+@lru_cache(maxsize=16)
+def _ranked(prefer: str, salt: float) -> Sequence[str]:
+    return sorted(prefer.replace(",", " ").split(), key=lambda name: hash((salt, name)))
 
 
 class Call:

@@ -6,21 +6,23 @@ hanging name would block the other nodes' names and the application's own work.
 
 from __future__ import annotations
 
+import os
 import sys
+from contextlib import suppress
 from importlib import import_module
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from bitnexus.node.client.lazy_imports import ssl
+from bitnexus.node.client.lazy_imports import socket, ssl
 from bitnexus.node.client.policy.messages import ConnectError
 from bitnexus.node.client.policy.urls import origin_of
+from bitnexus.node.protocol.input.texts import plain_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Coroutine
 
     from bitnexus.node.client.policy.failover import Attempt
     from bitnexus.node.client.transport.http11 import Stream
-    from bitnexus.node.client.transport.trust import TrustStore
 
 Value = TypeVar("Value")
 
@@ -30,6 +32,7 @@ NEXT_ADDRESS_S: Final = 0.25
 """The Happy Eyeballs delay before the next address of a host is tried (RFC 8305)."""
 SHARED_S: Final = 1.0
 """Connections share an unanswered lookup for this long, which limits a hanging name's threads."""
+TRUST_VARIABLE: Final = "SSL_CERT_FILE"
 _BYTES_ACKED: Final = slice(120, 128)
 """The position of `tcpi_bytes_acked` in Linux's `struct tcp_info`."""
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
@@ -69,6 +72,33 @@ class Driver(Protocol):
         """Close the streams that are in use."""
 
 
+class TrustStore:
+    """The TLS context for a CA file, or for the system's CAs, which can be rotated."""
+
+    def __init__(self, ca_file: str | None = None) -> None:
+        """Raise ValueError if the file is unusable, because OpenSSL would trust nothing."""
+        from pathlib import Path
+
+        name = ca_file or os.environ.get(TRUST_VARIABLE) or None
+        self._path = Path(plain_text(os.fspath(name))).absolute() if name else None
+        self._reloaded: bytes | None = None
+        try:
+            self.context = ssl.create_default_context(cafile=name)
+        except OSError as error:
+            named_by = "ca_file" if ca_file else TRUST_VARIABLE
+            raise ValueError(f"{named_by}: {name}: {error.strerror}") from error
+
+    def reload(self) -> None:
+        """Load the CA file again if it has changed. Keep the current CAs if it is unusable."""
+        with suppress(OSError):
+            # Reading a pipe would block, and parsing a large bundle delays the event loop.
+            if self._path is None or not self._path.is_file():
+                return
+            if (content := self._path.read_bytes()) != self._reloaded:
+                self.context = ssl.create_default_context(cafile=self._path)
+                self._reloaded = content
+
+
 class _Lookup:
     """Resolves a name in a new thread of the operating system, also under gevent."""
 
@@ -82,8 +112,7 @@ class _Lookup:
 
     def _run(self, host: str, port: int) -> None:
         try:
-            kind = import_module("socket").SOCK_STREAM
-            self.answer = unpatched("socket", "getaddrinfo")(host, port, type=kind)
+            self.answer = unpatched("socket", "getaddrinfo")(host, port, type=socket.SOCK_STREAM)
         except (OSError, ValueError) as error:
             self.answer = ConnectError(str(error))
 
@@ -108,15 +137,11 @@ class Connector:
                 raise
             if self._tls is not None and isinstance(error, ssl.SSLCertVerificationError):
                 self._tls.reload()
-            if any(word in str(error) for word in _NO_TLS):
-                raise ConnectError(
-                    f"{error}; the node may not use TLS: try an http:// URL"
-                ) from error
-            raise ConnectError(str(error)) from error
+            is_plain = any(word in str(error) for word in _NO_TLS)
+            advice = "; the node may not use TLS: try an http:// URL" if is_plain else ""
+            raise ConnectError(f"{error}{advice}") from error
 
     async def _resolve(self, url: str) -> list[Any]:
-        import socket
-
         _, host, port, *_ = origin_of(url)
         if host.replace(".", "").isdigit():
             return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port))]
@@ -133,8 +158,6 @@ class Connector:
 
 def acknowledged_bytes(own: Any) -> int:  # noqa: ANN401 - each event loop has its socket type
     """Return `tcpi_bytes_acked` of an open TCP socket on Linux, and otherwise 0."""
-    import socket
-
     try:
         if sys.platform == "linux":
             info = own.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_ACKED.stop)

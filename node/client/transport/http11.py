@@ -83,7 +83,8 @@ class Connection:
         self._left_bytes: float = 0
         """The unread size of the body or of its current chunk."""
         self._is_chunked = False
-        self._may_stay = False
+        self.is_reusable = False
+        """False if the next response could be confused with the rest of the latest response."""
         self._acknowledged_bytes, self._checked_at = 0, -inf
 
     def check_upload(self, attempt: Attempt) -> None:
@@ -105,9 +106,9 @@ class Connection:
             if head.status >= _OK:
                 break
         self._left_bytes, self._is_chunked = head.size_bytes, head.is_chunked
-        self._may_stay = head.may_stay
+        self.is_reusable = head.may_stay
         if is_streamed and head.status == _OK:
-            body = b""
+            body, self.is_reusable = b"", False
         elif head.size_bytes == len(self._buffer) and not head.is_chunked:
             body, self._buffer, self._left_bytes = self._buffer, b"", 0
         else:
@@ -128,10 +129,6 @@ class Connection:
         self._buffer, self._left_bytes = data[size_bytes:], self._left_bytes - size_bytes
         return data[:size_bytes]
 
-    def is_reusable(self) -> bool:
-        """Return False if the next response could be confused with the rest of this response."""
-        return self._may_stay and not (self._buffer or self._left_bytes or self._is_chunked)
-
     async def _read_body(self, attempt: Attempt) -> bytes:
         """Return the whole body, and record its progress in `attempt`."""
         parts, new_bytes = [], 0
@@ -139,6 +136,7 @@ class Connection:
             parts.append(part)
             if (new_bytes := new_bytes + len(part)) >= _PROGRESS_BYTES:
                 attempt.heard_at, new_bytes = monotonic(), 0
+        self.is_reusable &= not self._buffer
         return b"".join(parts)
 
     async def _begin_chunk(self) -> None:
@@ -152,7 +150,7 @@ class Connection:
                 while (await self._read_until(b"\n")).strip():
                     pass
             except ReadError:  # the body is complete without its trailers
-                self._may_stay = False
+                self.is_reusable = False
 
     async def _read_until(self, separator: bytes) -> str:
         """Consume the next separator, and return the text before it."""
@@ -193,7 +191,7 @@ class Pool:
 
     def release(self, connection: Connection) -> None:
         """Take back a connection after a complete and expected response."""
-        if not connection.is_reusable():
+        if not connection.is_reusable:
             connection.stream.close()
             return
         connection.used_at = monotonic()

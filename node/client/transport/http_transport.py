@@ -7,7 +7,7 @@ import re
 from base64 import b64encode
 from contextlib import suppress
 from functools import lru_cache
-from itertools import count, starmap
+from itertools import count
 from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
@@ -200,9 +200,8 @@ class HttpTransport:
                 raise ConnectError("another attempt has sent the request")
             attempt.awaited = "the response"
             attempt.check_upload = connection.check_upload if len(data) > _UPLOAD_BYTES else None
-            response = await connection.send(
-                data, request_id, attempt, is_streamed=streams is not None
-            )
+            is_streamed = streams is not None
+            response = await connection.send(data, request_id, attempt, is_streamed=is_streamed)
             if streams is not None and response.status_code == _STREAMING:
                 streams.append(connection)
                 is_sound = True
@@ -258,10 +257,10 @@ class HttpTransport:
     ) -> bytes:
         url, pin, body = attempt.url, self.pin, request.body or b""
         prefix, lines = _fixed_head(url, self._users.get(url), pin.cluster_id, pin.incarnation)
-        query = [*starmap(_parameter, request.parameters.items())]
+        limit_s = None
         if request.is_timed and call is not None:
-            query.append(_timeout_parameter(min(attempt.limit_s, call.deadline - monotonic())))
-        target = f"{request.path}?{'&'.join(query)}" if query else request.path
+            limit_s = min(attempt.limit_s, call.deadline - monotonic())
+        target = request.path + _query(limit_s, *request.parameters.items())
         assert target.isprintable(), "the path has a control character"
         if headers := request.headers or (call and context_headers(call.traces)):
             assert all(map(str.isprintable, headers.values())), "a header has a control character"
@@ -308,9 +307,8 @@ class HttpTransport:
     def _skip_foreign(self, attempt: Attempt, incarnations: Sequence[str]) -> NoReturn:
         # The next call must check another node, whose URL may be correct again by then.
         self.nodes.failed(attempt.node, monotonic())
-        raise ConnectError(
-            f"the node {self.pin.exclude(attempt.url, incarnations, among=self.urls)}"
-        )
+        reason = self.pin.exclude(attempt.url, incarnations, among=self.urls)
+        raise ConnectError(f"the node {reason}")
 
 
 def _failure_of(attempt: Attempt, error: RequestError) -> Failure:
@@ -325,16 +323,14 @@ def _check_uploads(attempts: Iterable[Attempt]) -> None:
             attempt.check_upload(attempt)
 
 
-@lru_cache(maxsize=64, typed=True)
-def _parameter(name: str, value: str) -> str:
-    return f"{name}={quote(plain_text(value))}"
-
-
-@lru_cache(maxsize=8)
-def _timeout_parameter(limit_s: float) -> str:
-    """Return the node's own timeout, which leaves time for the round trip."""
-    milliseconds = int((limit_s - min(0.5, limit_s / 10)) * 1000)
-    return f"timeout_ms={min(MAX_TIMEOUT_MS, max(1, milliseconds))}"
+@lru_cache(maxsize=64)
+def _query(limit_s: float | None, *parameters: tuple[str, str]) -> str:
+    """Return a query string. The node's own timeout leaves time for the round trip."""
+    parts = [f"{name}={quote(plain_text(value))}" for name, value in parameters]
+    if limit_s is not None:
+        milliseconds = int((limit_s - min(0.5, limit_s / 10)) * 1000)
+        parts.append(f"timeout_ms={min(MAX_TIMEOUT_MS, max(1, milliseconds))}")
+    return "?" + "&".join(parts) if parts else ""
 
 
 @lru_cache(maxsize=256)

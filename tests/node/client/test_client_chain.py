@@ -225,7 +225,7 @@ def test_events_are_read_in_any_pieces(step):
 
 
 @pytest.mark.parametrize(
-    "text", [b"x" * 101, b"data: " + b"x" * 101, b"data: xxxxx\n" * 21, b"id: \xff\n"]
+    "text", [b"x" * 101, b"data: " + b"x" * 101, b"data: xxxxx\n" * 21, b"id: \xff\n\n"]
 )
 def test_an_oversized_or_malformed_event_is_refused(text):
     """Memory use stays bounded if an event exceeds the size limit."""
