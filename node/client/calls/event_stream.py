@@ -137,12 +137,15 @@ class BlockStream(Generic[EventShape]):
             try:
                 while part := await http.read_part(connection, _SILENCE_S):
                     http.require_current(incarnation, ReadError)
+                    http.pool.pause(connection)
                     for event in reader.feed(part):
                         if (block := self._read(event)) is not None:
                             yield block
+                    http.pool.paused.discard(connection)
             except (ReadError, StreamError) as error:
                 detail = str(error)
             finally:
+                http.pool.paused.discard(connection)
                 connection.stream.close()
             if self._last_hash != before or monotonic() - began > _STEADY_S:
                 accepted_by.clear()

@@ -172,6 +172,8 @@ class Pool:
 
     def __init__(self, connect: Connect) -> None:
         self.is_closed = False
+        self.paused: set[Connection] = set()
+        """The connections of the event streams that no thread is reading."""
         self._connect = connect
         self._idle: dict[str, list[Connection]] = {}
 
@@ -199,6 +201,12 @@ class Pool:
         if self.is_closed:  # checked last, because another thread can close the client
             self.close()
 
+    def pause(self, connection: Connection) -> None:
+        """Let `close` close a stream. To resume, remove it from `paused` and check `is_closed`."""
+        self.paused.add(connection)
+        if self.is_closed:
+            self.close()
+
     def discard(self, connection: Connection) -> None:
         """Close a connection after any failure or interruption."""
         connection.stream.close()
@@ -213,8 +221,10 @@ class Pool:
                 self._idle[url].append(connection)
 
     def close(self) -> None:
-        """Close the idle connections, and each other connection after its use."""
+        """Close the idle and the paused connections, and each other connection after its use."""
         self.is_closed = True
+        for connection in self.paused.copy():
+            connection.stream.close()
         for url in list(self._idle):
             self.close_idle(url)
 

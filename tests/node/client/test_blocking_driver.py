@@ -320,6 +320,28 @@ def test_a_call_rejects_a_superseded_node():
         assert 1 == old.recorded
 
 
+def test_closing_disconnects_a_paused_event_iterator(node, monkeypatch):
+    block = json.dumps({"index": 7, "hash": "0" * 64, "timestamp": "now", "transactions": []})
+
+    def stream(handler):
+        if "/events" not in handler.path:
+            handler.respond(200, {})
+            return
+        handler.wfile.write(f"HTTP/1.1 200 X\r\n\r\nid: 7\ndata: {block}\n\n".encode())
+        handler.close_connection = True
+        with suppress(OSError):
+            handler.rfile.read(1)
+        node.disconnected.set()
+
+    monkeypatch.setattr(Handler, "do_GET", stream)
+    with Ledger(node.url) as ledger:
+        events = ledger.filtered_events()
+        assert 7 == next(events).index
+    assert node.disconnected.wait(DEADLINE_S)
+    with pytest.raises(UnavailableError, match="the client is closed"):
+        next(events)
+
+
 PRELUDE = """
 import os, sys
 from bitnexus import Ledger, UsageError
