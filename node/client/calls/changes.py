@@ -1,9 +1,9 @@
-"""Sends the administrative changes: those of the tokens, which are idempotent, and of the members.
+"""Sends the administrative changes of the tokens, the members and the leadership.
 
-A membership change has no id. It is retried only if it was certainly not applied: the
-node was unreachable, was not the leader, or returned a transient refusal. Otherwise the outcome is
-reported as unknown. To make that rare, the client checks that a node is alive before it sends the
-change, because a frozen node would accept the request and never respond.
+A change of the tokens is idempotent. Any other change has no id, and is retried only if it was
+certainly not applied: the node was unreachable, was not the leader, or returned a transient
+refusal. Otherwise the outcome is reported as unknown. To make that rare, the client first checks
+that the node is alive, because a frozen node would accept the request and never respond.
 """
 
 from __future__ import annotations

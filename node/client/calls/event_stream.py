@@ -230,6 +230,7 @@ class _Reason(msgspec.Struct):
 
 
 def _check_arguments(first: object, filters: Mapping[str, object]) -> None:
+    """Raise UsageError for an invalid first index or filter value."""
     if first is not None and (not isinstance(first, int) or first < 0):
         raise UsageError(f"from_index must be an integer of 0 or more, not {first!r}")
     for name, text in filters.items():

@@ -1,7 +1,7 @@
 """The `Driver` of `Ledger`: the calling thread waits for the sockets of all attempts of its call.
 
-An attempt yields its events and its time to the driver, which never yields. Each call
-therefore finishes in one step, without an event loop. gevent's patches make the waits cooperative.
+An attempt yields what it waits for to the driver, and the driver never yields. Each call therefore
+finishes in one step, without an event loop. gevent's patches make the waits cooperative.
 
 A signal handler can raise any exception after any step. The exception ends the call and closes its
 connections. No handler here mistakes it for "try again", which would send bytes twice.
