@@ -75,10 +75,7 @@ async def same_height(context: FaultContext, *, timeout_s: float) -> None:
         return index if context.site.dsn is None or max(copied, default=-1) >= index else None
 
     await observer.look()  # observations from before the last client stopped are stale
-    until_s = observer.effective_s + timeout_s
-    async with observer.news:
-        await observer.news.wait_for(lambda: height() is not None or observer.effective_s > until_s)
-    if height() is None:
+    if not await context.until(lambda: height() is not None, timeout_s):
         heights = {
             name: None if seen is None else seen.applied_index
             for name, seen in observer.latest.items()

@@ -79,8 +79,7 @@ class Administrator:
         self._is_over = True
         self.rejoins.is_healed = True
         for site in self.sites:
-            if site.is_wanted:
-                self._set_up(site)
+            self._set_up(site)
         self._look()
 
     @property
@@ -270,8 +269,7 @@ class Administrator:
     def _give_up(self, site: MemberSlot, why: str) -> None:
         machine = site.machine
         machine.in_service = False
-        if machine.replica is not None:
-            machine.crash(why)
+        machine.crash(why)
         self._watch.wiped(machine)
         site.switch_off_us = None
 
@@ -293,7 +291,7 @@ class Administrator:
         machine.is_read_replica = self._adds_read_replicas
         self._trace.line(self._queue.now_us, f"{machine.name} is reinitialized as {name}")
         delay_us = 0 if self._is_over else self._random.randrange(MICROS_PER_SECOND)
-        self._queue.after(delay_us, partial(_start, machine))
+        self._queue.after(delay_us, machine.start)
 
     def _switch_off_removed(self) -> None:
         """Shut down each removed node a while after its removal has committed."""
@@ -330,19 +328,11 @@ class Administrator:
             peer = max(listed)[-1] if listed else machine.bind
             if peer != machine.bind and machine.replica is not None:
                 machine.bind = peer
-                self._restart(machine)
-
-    def _restart(self, machine: Machine) -> None:
-        machine.crash("restarted by the operator")
-        _start(machine)
+                machine.crash("restarted by the operator")
+                machine.start()
 
     def _delay_us(self, mean_s: float) -> int:
         return int(self._random.expovariate(1 / mean_s) * MICROS_PER_SECOND)
-
-
-def _start(machine: Machine) -> None:
-    if machine.replica is None:
-        machine.start()
 
 
 def _address(site: MemberSlot, base: int) -> str:

@@ -84,8 +84,7 @@ class BareMajority:
                 machine.crash(SimulatedFault.BARE_MAJORITY)
         if self._may_crash and random.random() < POWER_FAILURES:
             for machine in self._remaining:
-                if machine.replica is not None:
-                    machine.crash(SimulatedFault.BARE_MAJORITY)
+                machine.crash(SimulatedFault.BARE_MAJORITY)
         world.network.cut(self._links)
         world.network.is_reliable = random.random() < RELIABLE
         self._began_us = world.queue.now_us

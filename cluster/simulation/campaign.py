@@ -175,7 +175,7 @@ def shrink(failed: Result) -> Result:
     debugging", Zeller and Hildebrandt 2002).
     """
     search = _Search(failed)
-    while search.narrow() and search.has_runs:
+    while search.narrow() and search.runs < MAX_RUNS:
         pass
     search.leave_out_unused()
     return search.best
@@ -191,11 +191,7 @@ class _Search:
 
     def __init__(self, failed: Result) -> None:
         self.best = failed
-        self._runs = 0
-
-    @property
-    def has_runs(self) -> bool:
-        return self._runs < MAX_RUNS
+        self.runs = 0
 
     def narrow(self) -> bool:
         """Try each reduction once, and return whether any succeeded."""
@@ -211,21 +207,18 @@ class _Search:
 
     def leave_out_unused(self) -> None:
         """Omit each kind that the run never injects, even if the other steps used up the runs."""
-        self._runs = 0
+        self.runs = 0
         self._leave_out(self._unused_kinds())
         for kind in self._unused_kinds():
             self._leave_out([kind])
 
     def _unused_kinds(self) -> list[SimulatedFault]:
         injected = injected_kinds(self.best)
-        return [kind for kind in self._kinds() if kind not in injected]
+        return [kind for kind in self._scenario.fault_kinds() if kind not in injected]
 
     @property
     def _scenario(self) -> Scenario:
         return self.best.scenario
-
-    def _kinds(self) -> list[SimulatedFault]:
-        return self._scenario.fault_kinds()
 
     def _shorten(self) -> None:
         """End the run just after the violation, or halve it if the violation followed healing."""
@@ -237,9 +230,9 @@ class _Search:
             self._fails(seconds=seconds)
 
     def _leave_out_by_parts(self) -> None:
-        size = (len(self._kinds()) + 1) // 2
+        size = (len(self._scenario.fault_kinds()) + 1) // 2
         while size:
-            kinds = self._kinds()
+            kinds = self._scenario.fault_kinds()
             for start in range(0, len(kinds), size):
                 self._leave_out(kinds[start : start + size])
             size //= 2
@@ -250,9 +243,9 @@ class _Search:
 
     def _fails(self, **smaller: object) -> bool:
         """Rerun the smallest scenario with these changes. If it fails, keep it and return True."""
-        if not self.has_runs:
+        if self.runs == MAX_RUNS:
             return False
-        self._runs += 1
+        self.runs += 1
         result = simulate(replace(self._scenario, **smaller))  # type: ignore[arg-type]  # by field
         if result.violation is None:
             return False

@@ -16,13 +16,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.chaos.fault_context import SkippedError
+from bitnexus.cluster.simulation.events import Timers
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
 from bitnexus.cluster.simulation.plans import RECIPES
 from bitnexus.cluster.simulation.strikes import find_leader, links_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from bitnexus.cluster.chaos.scenario import Injection
     from bitnexus.cluster.simulation.machine import Machine
     from bitnexus.cluster.simulation.network import Link
@@ -72,39 +71,34 @@ class _Steps:
     def __init__(self, world: Stage, leader: Machine, follower: Machine) -> None:
         self._world, self._leader, self._follower = world, leader, follower
         self._cut: list[Link] = []
-        self._is_over = False
+        self._timers = Timers(world.queue)
 
     def isolate_follower(self) -> None:
         self._cut_only(links_of(self._world, self._follower))
+        write = partial(self._world.clients.write_together, self._leader, 1)
         for number in range(MISSED_BLOCKS):
-            self._after(number * BLOCK_GAP_US, partial(self._write, self._leader, 1))
-        self._after(MISSED_BLOCKS * BLOCK_GAP_US, self.isolate_leader)
+            self._timers.after(number * BLOCK_GAP_US, write)
+        self._timers.after(MISSED_BLOCKS * BLOCK_GAP_US, self.isolate_leader)
 
     def isolate_leader(self) -> None:
         self._cut_only(links_of(self._world, self._leader))
-        self._write(self._leader, BURST)
+        self._world.clients.write_together(self._leader, BURST)
         self._await_successor()
 
     def end(self) -> None:
-        self._is_over = True
+        self._timers.cancel()
         self._cut_only([])
 
     def _await_successor(self) -> None:
         successor = find_leader(self._world)
         if successor is None or successor is self._leader:
-            self._after(ELECTION_POLL_US, self._await_successor)
+            self._timers.after(ELECTION_POLL_US, self._await_successor)
             return
-        self._write(successor, BURST)
+        self._world.clients.write_together(successor, BURST)
         if successor is not self._follower:
             self._cut_only([link for link in self._cut if self._follower.number not in link])
-
-    def _write(self, machine: Machine, count: int) -> None:
-        self._world.clients.write_together(machine, count)
 
     def _cut_only(self, links: list[Link]) -> None:
         self._world.network.heal(self._cut)
         self._world.network.cut(links)
         self._cut = links
-
-    def _after(self, delay_us: int, step: Callable[[], None]) -> None:
-        self._world.queue.after(delay_us, lambda: None if self._is_over else step())

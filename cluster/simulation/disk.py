@@ -15,13 +15,11 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.simulation.faults import Boundary
 from bitnexus.consensus.accounts.results import decisions_in
 from bitnexus.consensus.membership.changes import is_internal_block, may_use_reserve
-from bitnexus.node.index.batches import apply_through
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.chain.rows import StoredParts, header_record
-from bitnexus.storage.errors import DamagedBlockError, NoSpaceError
+from bitnexus.storage.errors import NoSpaceError
 from bitnexus.storage.index.recent import Place, id_of, listings_of
 from bitnexus.storage.index.subjects import update_holds
 
@@ -30,7 +28,6 @@ if TYPE_CHECKING:
     from random import Random
 
     from bitnexus.cluster.simulation.events import EventQueue
-    from bitnexus.cluster.simulation.record import Trace
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.ready import Save
     from bitnexus.storage.chain.memory import PendingSave
@@ -39,13 +36,6 @@ if TYPE_CHECKING:
 SAVE_US: Final = 400
 SLOW_SAVE_US: Final = 150_000
 _FLIPPED_BIT: Final = 1
-BEHIND: Final = 3
-"""The maximum number of blocks (exclusive) by which an index batch lags the applied index."""
-REPORT_US: Final = 2_000
-LATE_REPORT_US: Final = 500_000
-"""The maximum delay of a late report from the indexer. `REPORT_US` is the usual maximum."""
-LATE: Final = 0.1
-"""The probability that a report from the indexer is late."""
 
 
 @unique
@@ -270,78 +260,3 @@ class SimulatedIndex:
             return rows[max(0, end - limit) : end][::-1]
         start = 0 if after is None else bisect_right(rows, after)
         return rows[start : start + limit]
-
-
-class IndexProcess:
-    """Simulates the indexer process, which writes a machine's index in batches.
-
-    It lags behind the applied index and reports each batch after a delay, so a crash can occur
-    before or after a batch. It stops at a damaged block until that block is repaired.
-    """
-
-    def __init__(
-        self,
-        disk: Disk,
-        *,
-        queue: EventQueue,
-        random: Random,
-        trace: Trace,
-        crashes_at: Callable[[Boundary], bool],
-    ) -> None:
-        """Create the indexer. `crashes_at` triggers a planned crash and returns True if it did."""
-        self._disk = disk
-        self._queue = queue
-        self._random = random
-        self._trace = trace
-        self._crashes_at = crashes_at
-
-    def catch_up(self, *, is_cut_short: bool) -> str:
-        """Index the committed blocks, or only half of them if `is_cut_short` is set.
-
-        Return the name of the error, or an empty string on success.
-        """
-        chain, index = self._disk.chain, self._disk.index
-        target = chain.hard_state.commit_index
-        through = (index.applied_index + target) // 2 if is_cut_short else target
-        words: list[str] = []
-        apply_through(chain, index, through, report=lambda word, *_: words.append(word))
-        if "damaged" in words:
-            return DamagedBlockError.__name__
-        if index.applied_index < through:
-            self._trace.coverage["boots with an index that is behind"] += 1
-        return ""
-
-    def flush(
-        self,
-        applied_index: int,
-        on_written: Callable[[int], None],
-        on_damage: Callable[[DamagedBlockError], None],
-    ) -> None:
-        """Index most applied blocks, and call `on_written` later unless the machine crashes.
-
-        An unreadable block is passed to `on_damage`, and is indexed after its repair.
-        """
-        index = self._disk.index
-        through = applied_index - self._random.randrange(BEHIND)
-        if through > index.applied_index and not self._crashes_at(Boundary.UNINDEXED):
-            report = partial(self._report, on_written, on_damage)
-            apply_through(self._disk.chain, index, through, report=report)
-
-    def _report(
-        self,
-        on_written: Callable[[int], None],
-        on_damage: Callable[[DamagedBlockError], None],
-        word: str,
-        index: int,
-        detail: str,
-    ) -> None:
-        if word == "damaged":
-            self._trace.coverage["index batches that met a damaged block"] += 1
-            on_damage(DamagedBlockError(index, detail))
-            return
-        if word == "full":
-            self._trace.coverage["index batches refused: disk full"] += 1
-        if not self._crashes_at(Boundary.UNREPORTED):
-            is_late = self._random.random() < LATE
-            delay_us = self._random.randrange(LATE_REPORT_US if is_late else REPORT_US)
-            self._queue.after(delay_us, partial(on_written, index))

@@ -1,6 +1,7 @@
-"""Simulates a node's reader threads and scrubber: block reads and the repair of damaged blocks.
+"""Simulates a node's other readers of the chain: the reader threads, the scrubber and the indexer.
 
-A repair becomes durable after a short delay, and a crash during that delay loses it.
+A repair becomes durable after a short delay, and a crash during that delay loses it. The indexer
+lags and reports each batch after a delay, so a crash can occur before or after a batch.
 """
 
 from __future__ import annotations
@@ -9,7 +10,9 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final, Protocol
 
+from bitnexus.cluster.simulation.faults import Boundary
 from bitnexus.cluster.simulation.members_watch import Watched
+from bitnexus.node.index.batches import apply_through
 from bitnexus.node.index.scrubber import SLICE_BYTES, Scrubber
 from bitnexus.node.member.block_repair import Reread
 from bitnexus.node.member.catchup import serve
@@ -21,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from random import Random
 
+    from bitnexus.cluster.simulation.disk import SimulatedIndex
     from bitnexus.cluster.simulation.record import Trace
     from bitnexus.cluster.simulation.watch import Watch
     from bitnexus.consensus.block import Block
@@ -34,6 +38,13 @@ SCRUB_US: Final = 50_000
 """The interval between two steps of the scrubber while a block is damaged."""
 SCRUB_REST_US: Final = 500_000
 SCRUB_BYTES: Final = 4_096
+BEHIND: Final = 3
+"""The maximum number of blocks (exclusive) by which an index batch lags the applied index."""
+REPORT_US: Final = 2_000
+LATE_REPORT_US: Final = 500_000
+"""The maximum delay of a late report from the indexer. `REPORT_US` is the usual maximum."""
+LATE: Final = 0.1
+"""The probability that a report from the indexer is late."""
 CHECK_SIGNED_ONCE: Final = lru_cache(maxsize=10_000)(check_signed)
 """A cached signature check, because every machine scrubs the same few blocks repeatedly."""
 
@@ -42,30 +53,24 @@ class Reader(Watched, Protocol):
     """The machine whose disk is read."""
 
     driver: Driver
+    index: SimulatedIndex
 
     @property
     def is_paused(self) -> bool: ...
     def call(self, action: Callable[[object], object]) -> None: ...
+    def later(self, delay_us: int, action: Callable[[], object]) -> None: ...
+    def crashes_at(self, boundary: Boundary) -> bool: ...
+    def indexed(self, applied_index: int) -> None: ...
     def will_read(self, index: int) -> None: ...
     def when_awake(self, action: Callable[[], object]) -> None: ...
     def transmit(self, target: MemberId, channel: Channel, message: AnyMessage) -> None: ...
 
 
 class DiskReads:
-    def __init__(
-        self,
-        machine: Reader,
-        watch: Watch,
-        trace: Trace,
-        random: Random,
-        *,
-        later: Callable[[int, Callable[[], object]], None],
-    ) -> None:
-        """`later` schedules an action that a crash of the machine cancels."""
+    def __init__(self, machine: Reader, watch: Watch, trace: Trace, random: Random) -> None:
         self._machine = machine
         self._watch, self._trace = watch, trace
         self._random = random
-        self._later = later
         self.servings = 0
         """The number of reads for peers that are in progress."""
 
@@ -89,9 +94,9 @@ class DiskReads:
             has_new_blocks = scrubber.progress.next_index <= chain.hard_state.commit_index
             if (chain.damaged or has_new_blocks) and not self._machine.is_paused:
                 scrubber.step(SCRUB_BYTES if chain.damaged else SLICE_BYTES)
-            self._later(SCRUB_US if chain.damaged else SCRUB_REST_US, scrub)
+            self._machine.later(SCRUB_US if chain.damaged else SCRUB_REST_US, scrub)
 
-        self._later(SCRUB_US, scrub)
+        self._machine.later(SCRUB_US, scrub)
 
     def finish_scrubbing(self) -> None:
         """Scrub the rest of an intact chain and begin the next pass. Neither may report damage."""
@@ -123,8 +128,40 @@ class DiskReads:
         machine.chain.check_cause(error)
         machine.call(lambda _: machine.driver.quarantine(machine.chain, error))
 
+    def catch_up(self, *, is_cut_short: bool) -> str:
+        """Index the committed blocks, or half of them. Return the name of an error, or ""."""
+        chain, index = self._machine.chain, self._machine.index
+        target = chain.hard_state.commit_index
+        through = (index.applied_index + target) // 2 if is_cut_short else target
+        words: list[str] = []
+        apply_through(chain, index, through, report=lambda word, *_: words.append(word))
+        if "damaged" in words:
+            return DamagedBlockError.__name__
+        self._trace.coverage["boots with an index that is behind"] += index.applied_index < through
+        return ""
+
+    def flush_index(self) -> None:
+        """Index most applied blocks. An unreadable block is indexed after its repair."""
+        machine = self._machine
+        if machine.is_paused:
+            return
+        through = machine.running.applied_index - self._random.randrange(BEHIND)
+        if through > machine.index.applied_index and not machine.crashes_at(Boundary.UNINDEXED):
+            apply_through(machine.chain, machine.index, through, report=self._report_batch)
+
+    def _report_batch(self, word: str, index: int, detail: str) -> None:
+        if word == "damaged":
+            self._trace.coverage["index batches that met a damaged block"] += 1
+            self.damaged(DamagedBlockError(index, detail))
+            return
+        self._trace.coverage["index batches refused: disk full"] += word == "full"
+        if not self._machine.crashes_at(Boundary.UNREPORTED):
+            is_late = self._random.random() < LATE
+            delay_us = self._random.randrange(LATE_REPORT_US if is_late else REPORT_US)
+            self._machine.later(delay_us, partial(self._machine.indexed, index))
+
     def _start(self, work: Callable[[], None]) -> None:
-        self._later(self._random.randrange(1, IO_US), work)
+        self._machine.later(self._random.randrange(1, IO_US), work)
 
     def _serve(self, serving: ServeRequest) -> None:
         machine = self._machine

@@ -24,15 +24,15 @@ class EventQueue:
     def __init__(self) -> None:
         self.now_us = 0
         self.events = 0
-        self._heap: list[tuple[int, int, Callable[[], None]]] = []
+        self._heap: list[tuple[int, int, Callable[[], object]]] = []
         self._planned = 0
 
-    def at(self, due_us: int, action: Callable[[], None]) -> None:
+    def at(self, due_us: int, action: Callable[[], object]) -> None:
         """Schedule `action` for `due_us`, or for now if that time has passed."""
         self._planned += 1
         heappush(self._heap, (max(due_us, self.now_us), self._planned, action))
 
-    def after(self, delay_us: int, action: Callable[[], None]) -> None:
+    def after(self, delay_us: int, action: Callable[[], object]) -> None:
         self.at(self.now_us + delay_us, action)
 
     def run_until(self, end_us: int, *, stop: Callable[[], bool] | None = None) -> None:
@@ -45,6 +45,25 @@ class EventQueue:
             self.events += 1
             action()
         self.now_us = max(self.now_us, end_us)
+
+
+class Timers:
+    """Scheduled actions that are cancelled together, such as the steps of one fault."""
+
+    def __init__(self, queue: EventQueue) -> None:
+        self._queue = queue
+        self._is_cancelled = False
+
+    def after(self, delay_us: int, action: Callable[[], object]) -> None:
+        self._queue.after(delay_us, lambda: None if self._is_cancelled else action())
+
+    def every(self, gap_us: int, action: Callable[[], object]) -> Timers:
+        """Run `action` after each `gap_us`, and return these timers."""
+        self.after(gap_us, lambda: (action(), self.every(gap_us, action)))
+        return self
+
+    def cancel(self) -> None:
+        self._is_cancelled = True
 
 
 class Clock:

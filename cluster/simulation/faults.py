@@ -246,9 +246,9 @@ class Scenario:
         """Return a random stream for one purpose, independent of all other streams."""
         return Random(f"{self.seed}/{purpose}")
 
-    def rates(self) -> dict[SimulatedFault, float]:
+    def rates(self) -> Mapping[SimulatedFault, float]:
         """Return this seed's rate for each fault in the profile."""
-        return dict(self._rates)
+        return self._rates
 
     @cached_property
     def _rates(self) -> dict[SimulatedFault, float]:

@@ -15,9 +15,9 @@ from random import Random
 from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.cluster.checker.bank_decoding import decode_recorded
-from bitnexus.cluster.simulation.disk import Disk, IndexProcess
+from bitnexus.cluster.simulation.disk import Disk
 from bitnexus.cluster.simulation.disk_reads import DiskReads
-from bitnexus.cluster.simulation.events import Clock
+from bitnexus.cluster.simulation.events import Clock, Timers
 from bitnexus.cluster.simulation.faults import KIND_OF, Boundary
 from bitnexus.cluster.simulation.record import describe, describe_save
 from bitnexus.consensus.block import Sealer
@@ -73,14 +73,6 @@ class _Output:
     save: Save | None = None
     effects: Effects | None = None
     responses: list[Callable[[], None]] = field(default_factory=list)
-
-
-@dataclass(slots=True)
-class _Timer:
-    is_cancelled: bool = False
-
-    def cancel(self) -> None:
-        self.is_cancelled = True
 
 
 class Cluster(Protocol):
@@ -141,7 +133,7 @@ class Machine:
         self._output: _Output | None = None
         self._has_other_input = True
         """True if anything but responses and saves has arrived since the last pump."""
-        self.reads = DiskReads(self, world.watch, world.trace, random, later=self.later)
+        self.reads = DiskReads(self, world.watch, world.trace, random)
         self._create_disk()
 
     # Lifecycle
@@ -157,7 +149,7 @@ class Machine:
         return self._queue.now_us < self.paused_until_us
 
     def _create_disk(self) -> None:
-        """Create a disk that contains only the genesis block, and its indexer."""
+        """Create a disk that contains only the genesis block."""
         self.disk = Disk(
             self._world.genesis,
             name=self.name,
@@ -169,13 +161,6 @@ class Machine:
         self.chain = self.disk.chain
         self.chain.on_read = lambda index: None if self._output is None else self.will_read(index)
         self.index = self.disk.index
-        self._indexing = IndexProcess(
-            self.disk,
-            queue=self._queue,
-            random=self._random,
-            trace=self._world.trace,
-            crashes_at=self._crashes_at,
-        )
 
     def set_up(
         self, key: SigningKey, *, seeds: Mapping[MemberId, Member], seeds_index: int, bind: str
@@ -196,9 +181,8 @@ class Machine:
         self.seeds_index = seeds_index
 
     def start(self) -> None:
-        """Boot from the durable state. Do nothing if the machine has no data directory."""
-        assert self.replica is None, f"{self.name} is already running"
-        if not self.in_service:
+        """Boot from the durable state, unless the machine runs or has no data directory."""
+        if self.replica is not None or not self.in_service:
             return
         self.listens_at, self.peers = self.bind, {}
         self.life += 1
@@ -252,7 +236,7 @@ class Machine:
     def _catch_up(self) -> bool:
         """Index the committed blocks, as a node does at startup. Return False if booting fails."""
         is_cut_short = self.crash_at is Boundary.INDEXING
-        why = self._indexing.catch_up(is_cut_short=is_cut_short)
+        why = self.reads.catch_up(is_cut_short=is_cut_short)
         if is_cut_short:
             why = Boundary.INDEXING
             self._world.trace.faults[f"{KIND_OF[why]}, {why}"] += 1
@@ -277,7 +261,9 @@ class Machine:
         self.crash(f"stopped: {error}")
 
     def crash(self, why: str) -> None:
-        replica = self.running
+        """Kill the process, if it runs."""
+        if (replica := self.replica) is None:
+            return
         self._note(b"crash", f"crashes: {why}")
         self._world.watch.crashed(self)
         for what, times in (replica.raft.dropped + replica.dropped).items():
@@ -293,14 +279,17 @@ class Machine:
         self.on_crash(self)
 
     def pause(self, duration_us: int) -> None:
-        """Suspend the whole process."""
+        """Suspend the whole process, if it runs."""
+        if self.replica is None:
+            return
         self._frozen_until_us = max(self._frozen_until_us, self._queue.now_us + duration_us)
         self._suspend_loop(duration_us)
 
     def stall(self, duration_us: int) -> None:
         """Block the event loop, but not the heartbeat thread."""
-        self._suspend_loop(duration_us)
-        self._repeat_heartbeats()
+        if self.replica is not None:
+            self._suspend_loop(duration_us)
+            self._repeat_heartbeats()
 
     def _repeat_heartbeats(self) -> None:
         if not self.is_paused or self._queue.now_us < self._frozen_until_us:
@@ -314,17 +303,18 @@ class Machine:
 
     def _suspend_loop(self, duration_us: int) -> None:
         self.paused_until_us = max(self.paused_until_us, self._queue.now_us + duration_us)
-        self._queue.at(self.paused_until_us, partial(self._resume, self.life))
+        self.later(self.paused_until_us - self._queue.now_us, self._resume)
 
     def wake_up(self) -> None:
         """End a pause early."""
         if self.is_paused:
             self.paused_until_us = self._frozen_until_us = self._queue.now_us
-            self._resume(self.life)
+            self._resume()
 
-    def _resume(self, life: int) -> None:
-        if life != self.life or self.is_paused:
+    def _resume(self) -> None:
+        if self.is_paused:
             return
+        life = self.life
         self._note(b"resume", "resumes after a pause")
         # As on a real event loop, expired timers fire before the sockets are read.
         overdue = len(self._overdue)
@@ -355,12 +345,6 @@ class Machine:
             send()
         else:
             self._output.responses.append(send)
-
-    def flush_index(self) -> None:
-        """Let the index process write a batch; see `disk.IndexProcess`."""
-        if self.replica is not None and not self.is_paused:
-            on_written = partial(self._indexed, self.life)
-            self._indexing.flush(self.replica.applied_index, on_written, self.reads.damaged)
 
     def when_awake(self, action: Callable[[], object]) -> None:
         """Run `action` now, or after the pause. A machine that is down drops it."""
@@ -396,15 +380,15 @@ class Machine:
         self._world.watch.contacts.lost(self, peer)
         self.running.unreachable(peer)
 
-    def _indexed(self, life: int, applied_index: int) -> None:
-        if life == self.life:
-            self.when_awake(partial(self._drop_indexed, applied_index))
+    def indexed(self, applied_index: int) -> None:
+        """Report to the driver that the index covers the blocks up to `applied_index`."""
+        self.when_awake(partial(self._drop_indexed, applied_index))
 
     def _drop_indexed(self, applied_index: int) -> None:
         self._has_other_input = True
         if not self.driver.flushed(applied_index):
             delay_us = self._random.randrange(1, 10 * TURN_US)  # long, so that reads interleave
-            self.later(delay_us, partial(self._indexed, self.life, applied_index))
+            self.later(delay_us, partial(self.indexed, applied_index))
 
     # The driver's host
 
@@ -416,12 +400,12 @@ class Machine:
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         delay_us = self._random.randrange(TURN_US) if self._random.random() < BUSY else 0
-        self._queue.after(delay_us, partial(self._fire, self.life, None, callback))
+        self._queue.after(delay_us, partial(self._fire, self.life, callback))
 
-    def call_later(self, delay_us: int, callback: Callable[[], None]) -> _Timer:
-        timer = _Timer()
+    def call_later(self, delay_us: int, callback: Callable[[], None]) -> Timers:
+        timer = Timers(self._queue)
         wait_us = self.clock.wait_us(self.clock.mono_us() + delay_us)
-        self._queue.after(wait_us, partial(self._fire, self.life, timer, callback))
+        timer.after(wait_us, partial(self._fire, self.life, callback))
         return timer
 
     def send(self, target: MemberId, channel: Channel, message: AnyMessage) -> None:
@@ -437,8 +421,8 @@ class Machine:
         assert self._output is not None, "the driver runs only within an iteration"
         self._output.effects = effects
 
-    def _fire(self, life: int, timer: _Timer | None, callback: Callable[[], None]) -> None:
-        if life != self.life or (timer is not None and timer.is_cancelled):
+    def _fire(self, life: int, callback: Callable[[], None]) -> None:
+        if life != self.life:
             return
         if self.is_paused:
             self._overdue.append(callback)
@@ -458,7 +442,7 @@ class Machine:
         replica, life = self.running, self.life
         log = replica.raft.log
         applied_index, last_index = log.applied_index, log.last_index
-        if log.commit_index > applied_index and self._crashes_at(Boundary.COMMITTED):
+        if log.commit_index > applied_index and self.crashes_at(Boundary.COMMITTED):
             return
         may_skip_pump = (
             is_callback
@@ -481,7 +465,7 @@ class Machine:
             self._has_other_input = output.effects.more or has_queued
             if may_skip_pump and not _has_sealed_expiry(log, last_index):
                 self._world.watch.does_nothing(self, output.effects, applied_index)
-        if log.applied_index > applied_index and self._crashes_at(Boundary.APPLIED):
+        if log.applied_index > applied_index and self.crashes_at(Boundary.APPLIED):
             return
         self._emit(output)
         if life == self.life:
@@ -491,7 +475,7 @@ class Machine:
         """Send, save, read and respond, in the order of a real node, until a crash occurs."""
         life = self.life
         if output.save is not None and (
-            self._crashes_at(Boundary.BEFORE_SENDING) or self._crashes_at(Boundary.FIRST_SAVE)
+            self.crashes_at(Boundary.BEFORE_SENDING) or self.crashes_at(Boundary.FIRST_SAVE)
         ):
             return
         for target, channel, message in output.envelopes:
@@ -509,7 +493,7 @@ class Machine:
             if life == self.life:
                 send()
         if output.responses:
-            self._crashes_at(Boundary.ACKNOWLEDGED)
+            self.crashes_at(Boundary.ACKNOWLEDGED)
 
     def transmit(self, target: MemberId, channel: Channel, message: AnyMessage) -> None:
         """Send a message. Like the real transport, drop it if `target` is not a peer."""
@@ -528,11 +512,8 @@ class Machine:
 
     def later(self, delay_us: int, action: Callable[[], object]) -> None:
         """Run `action` after a delay, unless the machine crashes first."""
-        self._queue.after(delay_us, partial(self._unless_dead, self.life, action))
-
-    def _unless_dead(self, life: int, action: Callable[[], object]) -> None:
-        if life == self.life:
-            action()
+        life = self.life
+        self._queue.after(delay_us, lambda: action() if life == self.life else None)
 
     # The disk
 
@@ -542,7 +523,7 @@ class Machine:
             self.on_read(self, index)
 
     def _begin_save(self, save: Save) -> None:
-        if self._crashes_at(Boundary.BEFORE_SAVE):
+        if self.crashes_at(Boundary.BEFORE_SAVE):
             return
         self._world.watch.saving(self, save)
         durable_us = self.disk.begin(save)
@@ -550,12 +531,12 @@ class Machine:
             self.crash_at is Boundary.CATCHING_UP and save.blocks
         ):
             delay_us = self._random.randrange(max(1, durable_us - self._queue.now_us))
-            self.later(delay_us, partial(self._crashes_at, self.crash_at))
+            self.later(delay_us, partial(self.crashes_at, self.crash_at))
 
     def _durable(self, save: Save) -> None:
         """Report a finished save to the event loop. The disk finishes it even during a pause."""
         self._world.watch.saved(self, save)
-        if not self._crashes_at(Boundary.SAVE_UNREPORTED):
+        if not self.crashes_at(Boundary.SAVE_UNREPORTED):
             report = partial(self.when_awake, partial(self._saved, save))
             self.later(self._random.randrange(SAVE_REPORT_US), report)
 
@@ -574,7 +555,8 @@ class Machine:
         self.later(DISK_CHECK_US, self._check_disk_space)
         self.call(lambda machine: machine.running.set_disk_status(machine.disk.probe_space()))
 
-    def _crashes_at(self, boundary: Boundary) -> bool:
+    def crashes_at(self, boundary: Boundary) -> bool:
+        """Crash and return True if a crash is planned at this boundary."""
         if self.crash_at is not boundary:
             return False
         self._world.trace.faults[f"{KIND_OF[boundary]}, {boundary}"] += 1

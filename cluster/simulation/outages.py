@@ -6,6 +6,7 @@ while accepted writes and a damaged block wait. It costs little CPU time, becaus
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.simulation.disk import DiskFullness
@@ -15,10 +16,10 @@ from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.storage.errors import DamagedBlockError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Iterator, Sequence
 
     from bitnexus.cluster.simulation.machine import Machine
-    from bitnexus.cluster.simulation.strikes import Stage, Undo
+    from bitnexus.cluster.simulation.strikes import Stage
 
 OUTAGE_S: Final = (30, 50)
 NOTICED_US: Final = 2 * MICROS_PER_SECOND
@@ -38,54 +39,46 @@ def maybe_run_outage(world: Stage, members: Sequence[Machine]) -> bool:
     victim = random.choice((leader, follower))
     outages = {"stopped peers": _stop_peers, "isolation": _isolate, "full disks": _fill_disks}
     name = random.choice(list(outages))
-    outage: Callable[[Stage, Machine, Sequence[Machine]], Undo]
     if world.limits.transactions < QueueLimits().transactions and random.randrange(3):
-        name, outage, victim = "overload", _overload, leader
-    else:
-        outage = outages[name]
+        name, victim = "overload", leader
     world.trace.fault(queue.now_us, kind, f"{name} at {victim.name}")
-    undo = outage(world, victim, members)
-    _damage_oldest_write(world, victim)
-    for machine in (leader, follower):
-        for _ in range(WRITES):
-            world.clients.write_without_waiting(machine)
-        queue.run_until(queue.now_us + POLL_US)
-    queue.run_until(queue.now_us + int(random.uniform(*OUTAGE_S) * MICROS_PER_SECOND))
-    world.trace.line(queue.now_us, "HEAL")
-    undo()
+    with outages.get(name, _overload)(world, victim, members):
+        _damage_oldest_write(world, victim)
+        for machine in (leader, follower):
+            for _ in range(WRITES):
+                world.clients.write_without_waiting(machine)
+            queue.run_until(queue.now_us + POLL_US)
+        queue.run_until(queue.now_us + int(random.uniform(*OUTAGE_S) * MICROS_PER_SECOND))
+        world.trace.line(queue.now_us, "HEAL")
     return True
 
 
-def _stop_peers(world: Stage, victim: Machine, members: Sequence[Machine]) -> Undo:
-    supervisor = world.nemesis.supervisor
+@contextmanager
+def _stop_peers(world: Stage, victim: Machine, members: Sequence[Machine]) -> Iterator[None]:
     peers = [machine for machine in members if machine is not victim]
     for peer in peers:
-        supervisor.hold(peer)
+        world.nemesis.supervisor.hold(peer)
         peer.crash(SimulatedFault.OUTAGE)
-
-    def undo() -> None:
-        for peer in peers:
-            supervisor.release(peer)
-
-    return undo
+    yield
+    for peer in peers:
+        world.nemesis.supervisor.release(peer)
 
 
-def _isolate(world: Stage, victim: Machine, members: Sequence[Machine]) -> Undo:
+@contextmanager
+def _isolate(world: Stage, victim: Machine, members: Sequence[Machine]) -> Iterator[None]:
     """Cut a member off. A real connection does not survive that long, so both ends reconnect."""
     links = links_of(world, victim)
     world.network.cut(links)
-
-    def undo() -> None:
-        world.network.heal(links)
-        for peer in members:
-            if peer is not victim:
-                peer.hint_reachable(victim.member)
-                victim.hint_reachable(peer.member)
-
-    return undo
+    yield
+    world.network.heal(links)
+    for peer in members:
+        if peer is not victim:
+            peer.hint_reachable(victim.member)
+            victim.hint_reachable(peer.member)
 
 
-def _fill_disks(world: Stage, _victim: Machine, members: Sequence[Machine]) -> Undo:
+@contextmanager
+def _fill_disks(world: Stage, _victim: Machine, members: Sequence[Machine]) -> Iterator[None]:
     """Fill all disks, or just so many that no majority has free space."""
     random = world.scenario.stream("full disks")
     full = random.sample(members, random.choice((len(members), (len(members) + 1) // 2)))
@@ -93,19 +86,18 @@ def _fill_disks(world: Stage, _victim: Machine, members: Sequence[Machine]) -> U
         machine.disk.fill(DiskFullness.NONE_FOR_BLOCKS)
     if len(full) < len(members):
         world.queue.run_until(world.queue.now_us + NOTICED_US)
-
-    def undo() -> None:
-        for machine in full:
-            machine.disk.free(DiskFullness.NONE_FOR_BLOCKS)
-
-    return undo
+    yield
+    for machine in full:
+        machine.disk.free(DiskFullness.NONE_FOR_BLOCKS)
 
 
-def _overload(_world: Stage, leader: Machine, _members: Sequence[Machine]) -> Undo:
+@contextmanager
+def _overload(_world: Stage, leader: Machine, _members: Sequence[Machine]) -> Iterator[None]:
     """Keep the leader's queue full, as clients do that are faster than the leader."""
     replica = leader.running
     replica.is_sealing_paused = True
-    return lambda: leader.call(lambda _: setattr(replica, "is_sealing_paused", False))
+    yield
+    leader.call(lambda _: setattr(replica, "is_sealing_paused", False))
 
 
 def _damage_oldest_write(world: Stage, machine: Machine) -> None:

@@ -10,11 +10,12 @@ from __future__ import annotations
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.cluster.simulation.events import Timers
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
 from bitnexus.cluster.simulation.strikes import RESET_US, find_leader, links_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Iterator, Sequence
 
     from bitnexus.cluster.simulation.machine import Machine
     from bitnexus.cluster.simulation.strikes import Stage
@@ -53,8 +54,9 @@ def sparse_traffic(world: Stage) -> Iterator[None]:
                 clients.write_patiently(machine)
                 clients.read_patiently(machine)
 
-    with _repeating(world, send, SPARSE_GAP_US):
-        yield
+    timers = Timers(queue).every(SPARSE_GAP_US, send)
+    yield
+    timers.cancel()
 
 
 @contextmanager
@@ -66,28 +68,15 @@ def dense_traffic(world: Stage, members: Sequence[Machine]) -> Iterator[None]:
     gap_us = random.choice(DENSE_GAPS_US) + conditions.round_trip_us // 4
     gap_us += int(REQUEST_BYTES * MICROS_PER_SECOND / conditions.bytes_per_s)
     world.trace.line(world.queue.now_us, f"{target.name} gets a request every {gap_us} µs")
-    with _repeating(world, lambda: send(target), gap_us):
-        world.queue.run_until(world.queue.now_us + LEAD * gap_us)
-        _send_to_each(world, members)
-        world.queue.run_until(world.queue.now_us + gap_us + DENSE_GAPS_US[0])
-        yield
+    timers = Timers(world.queue).every(gap_us, lambda: send(target))
+    world.queue.run_until(world.queue.now_us + LEAD * gap_us)
+    _send_to_each(world, members)
+    world.queue.run_until(world.queue.now_us + gap_us + DENSE_GAPS_US[0])
+    yield
+    timers.cancel()
 
 
 def _send_to_each(world: Stage, machines: Sequence[Machine]) -> None:
     for machine in machines:
         world.clients.write_together(machine, 1)
         world.clients.read_patiently(machine)
-
-
-@contextmanager
-def _repeating(world: Stage, send: Callable[[], None], gap_us: int) -> Iterator[None]:
-    is_over = False
-
-    def repeat() -> None:
-        if not is_over:
-            send()
-            world.queue.after(gap_us, repeat)
-
-    world.queue.after(gap_us, repeat)
-    yield
-    is_over = True

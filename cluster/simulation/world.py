@@ -227,14 +227,13 @@ class World:
 
     def _make_machines(self) -> list[MemberSlot]:
         scenario, sites = self.scenario, []
-        members = genesis_members(scenario.nodes)
         spares = SPARES if self._has_administrator else 0
         keys = (*keys_of(scenario.nodes), *map(_key, range(100, 100 + spares)))
         for number, key in enumerate(keys):
             machine = Machine(number, key, self, scenario.stream(f"machine {number}"))
             self.machines.append(machine)
             is_member = number < scenario.nodes
-            member = members[number] if is_member else _member(number, key)
+            member = _member(number, key)
             if is_member:
                 machine.set_up(key, seeds={}, seeds_index=0, bind=member.peer)
             sites.append(MemberSlot(machine, member, is_wanted=is_member))
@@ -299,7 +298,7 @@ class World:
         for machine in self.machines:
             if machine.replica is not None:
                 check_counters(machine)
-            machine.flush_index()
+                machine.reads.flush_index()
         self.queue.after(self._flush_us, self._flush)
 
     def _heal(self) -> None:
@@ -565,13 +564,8 @@ def keys_of(nodes: int) -> tuple[SigningKey, ...]:
 
 @lru_cache(maxsize=16)
 def genesis_of(nodes: int) -> Block:
-    members = genesis_members(nodes)
+    members = tuple(_member(number, key) for number, key in enumerate(keys_of(nodes)))
     return genesis_block(Genesis(name="simulated", created_us=WALL_US, members=members))
-
-
-@lru_cache(maxsize=16)
-def genesis_members(nodes: int) -> tuple[Member, ...]:
-    return tuple(_member(number, key) for number, key in enumerate(keys_of(nodes)))
 
 
 def _key(number: int) -> SigningKey:

@@ -128,7 +128,8 @@ class RaftosMachine:
 
     def start(self):
         """Boot from the disk, or stay down if raftos cannot read its own log."""
-        assert self.replica is None, f"{self.name} runs already"
+        if self.replica is not None:
+            return
         self.life += 1
         world = self._world
         others = tuple(other.address for other in world.machines if other is not self)
@@ -148,13 +149,19 @@ class RaftosMachine:
 
     def crash(self, why):
         """Cut the power."""
-        assert self.replica is not None, f"{self.name} is down"
+        if self.replica is None:
+            return
         self._world.trace.event(self._world.queue.now_us, self.name, why.encode())
         self.replica.stop()
         self.replica = self.view = None
         self.life += 1
         self.disk.cut_power()
         self.on_crash(self)
+
+    def later(self, delay_us, action):
+        """Run `action` after a delay, unless the machine crashes first."""
+        life = self.life
+        self._world.queue.after(delay_us, lambda: action() if life == self.life else None)
 
     def write_back(self):
         """Make the files durable, and schedule the next write-back."""

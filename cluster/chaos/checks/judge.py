@@ -29,6 +29,7 @@ from bitnexus.cluster.chaos.history import (
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.checker import check as checker
 from bitnexus.cluster.checker.bank_invariants import BankRule
+from bitnexus.cluster.output import counted
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -92,13 +93,9 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
         return tuple(sorted(broken, key=lambda rule: _size(rule.excerpt)))
 
 
+@no_collection()  # garbage collection would scan millions of rows and free nothing
 def judge(lines: Iterable[AnyLine]) -> Verdict:
     """Check a history, or raise HistoryError. `lines` must support being iterated twice."""
-    with no_collection():  # garbage collection would scan millions of rows and free nothing
-        return _judge(lines)
-
-
-def _judge(lines: Iterable[AnyLine]) -> Verdict:
     case = sort_lines(lines)
     is_torn = isinstance(lines, HistoryReader) and lines.is_torn
     tally = checker.Tally()
@@ -274,23 +271,19 @@ def _times(line: AnyLine) -> list[int]:
 
 
 def _sentence(case: Case, rules: Sequence[RuleVerdict], *, is_complete: bool) -> str:
-    operations = _count(case.operations_read, "operation")
-    what = f"{operations} and {_count(len(case.every(FaultRecord)), 'fault')}"
+    operations = counted(case.operations_read, "operation")
+    what = f"{operations} and {counted(len(case.every(FaultRecord)), 'fault')}"
     broken = [rule for rule in rules if rule.breaches]
     if broken:
         count = sum(rule.breaches for rule in broken)
         first = min(broken, key=lambda rule: _size(rule.excerpt))
-        others = f" and {_count(len(broken) - 1, 'other rule')}" if len(broken) > 1 else ""
-        violations = _count(count, "violation")
+        others = f" and {counted(len(broken) - 1, 'other rule')}" if len(broken) > 1 else ""
+        violations = counted(count, "violation")
         return f"Check failed: {violations} of “{rule_title(first.rule)}”{others} in {what}."
     if not is_complete:
         return f"No violations found in {what}, but the check is incomplete."
     judged = sum(1 for rule in rules if rule.looked_at)
     return f"Check passed: {what}, {judged} rules checked, no violations."
-
-
-def _count(number: int, noun: str) -> str:
-    return f"1 {noun}" if number == 1 else f"{number:,} {noun}s"
 
 
 def _by_kind(case: Case) -> dict[str, dict[str, int]]:

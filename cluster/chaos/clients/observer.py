@@ -38,8 +38,6 @@ class Observer:
         self._voters: tuple[str, ...] = ()
         self._waited_ns: dict[int, int] = {}
         self._machine = Machine(at_us=0, withheld_us=0)
-        self.news = asyncio.Condition()
-        """Notified after each round of polling."""
         # Use httpx's own timeout, because cancelling a request leaks a pooled connection.
         timeout = httpx.Timeout(_ASK_TIMEOUT_S)
         self._http = plain_http(timeout, httpx.Limits(max_connections=None))
@@ -62,8 +60,6 @@ class Observer:
         self.highest_commit = max(self.highest_commit, *committed, 0)
         self._note_voters()
         self._note_machine()
-        async with self.news:
-            self.news.notify_all()
 
     def leader(self) -> str | None:
         """Return the leader with the highest term in the last poll, or None if there was none."""

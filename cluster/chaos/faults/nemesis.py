@@ -20,7 +20,7 @@ from bitnexus.cluster.chaos.faults import (
 )
 from bitnexus.cluster.chaos.faults.readiness import wait_until_ready
 from bitnexus.cluster.chaos.history import FaultRecord, SkippedFault
-from bitnexus.cluster.chaos.kinds import POSTGRES_FAULTS, FaultKind
+from bitnexus.cluster.chaos.kinds import PARTITION_FAULTS, POSTGRES_FAULTS, FaultKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -44,18 +44,12 @@ KINDS: Final[
     FaultKind.FAILED_SYNC: storage_faults.failed_sync,
     FaultKind.FLIP_BITS: storage_faults.flip_bits,
     FaultKind.SLOW_CPU: process_faults.slow_cpu,
-    FaultKind.ISOLATE: link_faults.impair_links,
-    FaultKind.ONE_WAY: link_faults.impair_links,
-    FaultKind.CUT_LINK: link_faults.impair_links,
-    FaultKind.SPLIT: link_faults.impair_links,
-    FaultKind.BRIDGE: link_faults.impair_links,
-    FaultKind.RING: link_faults.impair_links,
+    **dict.fromkeys(PARTITION_FAULTS, link_faults.impair_links),
     FaultKind.FLAP: link_faults.flap,
     FaultKind.SWIZZLE: link_faults.swizzle,
     FaultKind.SLOW_LINKS: link_faults.impair_links,
     FaultKind.NARROW_LINKS: link_faults.impair_links,
     FaultKind.RESET_LINKS: link_faults.reset_links,
-    FaultKind.BLACK_HOLE: link_faults.impair_links,
     FaultKind.CUT_CLIENTS: link_faults.impair_links,
     FaultKind.LOST_ANSWERS: link_faults.impair_links,
     FaultKind.RESET_CLIENTS: link_faults.reset_links,

@@ -284,15 +284,12 @@ async def wait_until_serving(context: FaultContext, names: Sequence[str]) -> Non
     if site.is_stopping:
         return
     await observer.look()  # observations from before the restart are stale
-    until_s = observer.effective_s + _SERVING_S
 
-    def is_over() -> bool:
+    def all_serve() -> bool:
         waited_for = [name for name in names if not (site.is_lost(name) or site.is_down(name))]
-        serve = all(observer.latest.get(name) is not None for name in waited_for)
-        return serve or site.is_stopping or observer.effective_s > until_s
+        return all(observer.latest.get(name) is not None for name in waited_for)
 
-    async with observer.news:
-        await observer.news.wait_for(is_over)
+    await context.until(all_serve, _SERVING_S)
 
 
 async def _caught_up(context: FaultContext, name: str) -> None:

@@ -10,11 +10,12 @@ from __future__ import annotations
 import os
 import socket
 import struct
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
 _NETLINK_SOCK_DIAG: Final = 4
 _SOCK_DIAG_BY_FAMILY: Final = 20
@@ -37,9 +38,19 @@ def owner_of(
         return None
     wanted = f"socket:[{inode}]"
     for pid, name in pids.items():
-        if _holds(pid, wanted):
+        if has_open(pid, lambda path: os.readlink(path) == wanted):  # noqa: PTH115 - faster
             return name
     return None
+
+
+def has_open(pid: int, is_wanted: Callable[[str], bool]) -> bool:
+    """Return whether a process has a descriptor whose path in /proc satisfies `is_wanted`."""
+    with suppress(OSError):  # the process is gone
+        for name in os.listdir(f"/proc/{pid}/fd"):  # noqa: PTH208 - faster, and needs only names
+            with suppress(OSError):  # the descriptor was closed in the meantime
+                if is_wanted(f"/proc/{pid}/fd/{name}"):
+                    return True
+    return False
 
 
 def descriptors_of(pid: int) -> int | None:
@@ -97,17 +108,3 @@ def _question(source: tuple[str, int], target: tuple[str, int]) -> bytes:
     request += ports + hosts + any_interface_and_cookie
     length = _MESSAGE.size + len(request)
     return _MESSAGE.pack(length, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST, 1, 0) + request
-
-
-def _holds(pid: int, wanted: str) -> bool:
-    directory = f"/proc/{pid}/fd"
-    try:
-        for name in os.listdir(directory):  # noqa: PTH208 - faster, and needs only names
-            try:
-                if os.readlink(f"{directory}/{name}") == wanted:  # noqa: PTH115 - no path is needed
-                    return True
-            except OSError:
-                continue  # the descriptor was closed in the meantime
-    except OSError:
-        return False  # the process is gone
-    return False

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from msgspec import UNSET
@@ -222,7 +221,7 @@ class RecordingLedger(Ledger):
     def __init__(self, urls: Sequence[str], make: Callable[[], LedgerClient]) -> None:
         """Create a blocking client. `make` creates its `BlockingRecordingClient`."""
         super().__init__(urls)
-        self._make = partial(make)
+        self._make = make
         self._adopt(make())
 
 

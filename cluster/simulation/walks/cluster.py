@@ -366,11 +366,17 @@ class RaftCluster:
         after = Snapshot.of(raft)
         check_state(raft)
         if after != before:
-            self._note_changes(host.name, before, after)
-            check_step(before, after)
-            for other in self.hosts.values():
-                if other.raft is not None:
-                    check_cluster((raft,) if other is host else (raft, other.raft), self.leaders)
+            self._check_change(host, before, after)
+        self.on_step(host)
+        return after
+
+    def _check_change(self, host: Host, before: Snapshot, after: Snapshot) -> None:
+        raft = host.running
+        self._note_changes(host.name, before, after)
+        check_step(before, after)
+        for other in self.hosts.values():
+            if other.raft is not None:
+                check_cluster((raft,) if other is host else (raft, other.raft), self.leaders)
         for index in range(before.commit_index + 1, after.commit_index + 1):
             digest = raft.log.hash_at(index)
             first = self.committed.setdefault(index, digest)
@@ -380,8 +386,6 @@ class RaftCluster:
             self._check_durable(raft)
         changes = [index for index in raft.log.roster.change_indexes if index > self.commit_index]
         assert len(changes) <= 1, "two membership changes are uncommitted (dissertation §4.1)"
-        self.on_step(host)
-        return after
 
     def _check_durable(self, first: Raft) -> None:
         """Check against the voters of the member that committed first, which was the leader."""

@@ -46,7 +46,7 @@ class Watch:
         assert raft.alarm is None, f"{name} halts: {raft.alarm}"
         is_saved = host.chain.holds(log.saved_index, log.hash_at(log.saved_index))
         assert is_saved, f"{name} counts the unsaved block {log.saved_index} as saved"
-        voters = self._voters_at(log, log.last_index)
+        voters = self._voters.get(log.last_tip.hash) or self._voters_at(log, log.last_index)
         assert voters == raft.voters, f"the voters of {name} differ from the voters in its log"
         self._check_vote(host)
         if raft.leadership is not None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import dataclass
+from itertools import count
 
 import pytest
 
@@ -19,19 +20,15 @@ LONG_S = 20.0
 LIMIT_S = Limits().commit_after_heal_us / 1_000_000
 
 
-class FakeObserver(asyncio.Condition):
-    """An observer and its condition variable. The clock advances on every wait."""
+class FakeObserver:
+    """An observer whose clock advances on every read."""
 
     def __init__(self, look_s):
-        super().__init__()
-        self.effective_s = 0.0
-        self.news = self
-        self._look_s = look_s
+        self._times_s = count(0.0, look_s)
 
-    async def wait(self):
-        await asyncio.sleep(0)
-        self.effective_s += self._look_s
-        return True
+    @property
+    def effective_s(self):
+        return next(self._times_s)
 
 
 @dataclass(slots=True)
@@ -72,11 +69,10 @@ async def stopped_after(folder, *, are_heard):
     run = Run(RunOptions(scenario=SCENARIO, out=folder))
     with HistoryWriter(folder / "history.jsonl", HEADER) as writer:
         looking = FakeObserver(0.0 if are_heard else 1.0)
-        run.journal, run.observer = Journal(writer), looking
-        clients = Clients(looking, run.journal, are_heard)
-        nemesis = Nemesis(FaultContext(run.site, looking, run.journal))
+        context = FaultContext(run.site, looking, Journal(writer))
+        clients = Clients(looking, context.journal, are_heard)
         async with asyncio.timeout(LONG_S):
-            await run._load(nemesis, clients)
+            await run._load(context, Nemesis(context), clients)
     assert clients.stopped_s is not None
     return clients.stopped_s
 
