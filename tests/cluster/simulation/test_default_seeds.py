@@ -1,6 +1,7 @@
 """The runs that seeds choose: they pass, reach the key states, and detect a lack of progress."""
 
 import re
+from contextlib import suppress
 from dataclasses import replace
 from itertools import count
 
@@ -11,9 +12,11 @@ from bitnexus.cluster.simulation.clients import _is_resolved
 from bitnexus.cluster.simulation.faults import PROFILES, Scenario, SimulatedFault
 from bitnexus.cluster.simulation.plans import from_seed
 from bitnexus.cluster.simulation.world import WORKLOADS, World, simulate
-from bitnexus.consensus.accounts import sources
+from bitnexus.consensus.accounts import follow_ups, sources
+from bitnexus.consensus.accounts.operations import Posting
 from bitnexus.consensus.accounts.tail import Tail
 from bitnexus.consensus.leadership import Leadership
+from bitnexus.consensus.membership.changes import Membership
 from bitnexus.consensus.messages import AppendReply
 from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.reads import ForwardedReads
@@ -21,7 +24,7 @@ from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.index.scrubber import Scrubber
 from bitnexus.node.member.apply import BlockApplier
 from bitnexus.node.member.block_repair import BlockRepair
-from bitnexus.node.member.books import MemberBooks
+from bitnexus.node.member.books import IndexedBooks, MemberBooks
 from bitnexus.node.member.build_outcome import queue_full, timed_out
 from bitnexus.node.member.deduplication import Deduplicator
 from bitnexus.node.member.expiries import ExpirySchedule
@@ -31,6 +34,7 @@ from bitnexus.node.member.recorded_retries import RecordedRetries
 from bitnexus.node.member.replica import Replica
 from bitnexus.node.member.submissions import Submissions
 from bitnexus.node.member.transfer_cache import TransferCache
+from bitnexus.storage.errors import DamagedBlockError
 from tests.cluster.simulation.defects import Defect, replaced
 from tests.cluster.simulation.plants import reads_by_lease, refuses_what_fills
 
@@ -108,6 +112,22 @@ def reports_every_change_as_committed(right):
     return lambda self, block, on_settled: right(self, block, lambda _: on_settled(True))
 
 
+def takes_damage_for_absence(right):
+    def find(self, *given, **named):
+        with suppress(DamagedBlockError):
+            return right(self, *given, **named)
+
+    return find
+
+
+def overlooks_currencies(right):
+    def listed(postings, original, *given, **named):
+        in_euros = [Posting(one.account, one.amount, "EUR") for one in postings]
+        return right(in_euros, original, *given, **named)
+
+    return listed
+
+
 DOES_NOTHING = replaced(lambda *_: None)
 PLANTS = {
     "in 15 s without node": (9, Leadership, "next_commit_index", waits_for_all),
@@ -129,6 +149,9 @@ PLANTS = {
         "watch_change",
         reports_every_change_as_committed,
     ),
+    "rejects block|the model gives": (4, IndexedBooks, "_find", takes_damage_for_absence),
+    "currency_mismatch": (37, follow_ups, "_listed", overlooks_currencies),
+    "accepts the invalid": (2, Membership, "_moved", replaced(lambda membership, _: membership)),
     # Two backoffs that outlast their cause: after a leader's refusals, and after a reconnection.
     "waiting 5 s: .* 3 pending writes": (163, Replica, "_on_heartbeat", replaced(Replica._step)),
     "still damaged .* cannot read the blocks": (8, BlockRepair, "reachable", DOES_NOTHING),
