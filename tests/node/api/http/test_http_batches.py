@@ -7,13 +7,15 @@ import uuid
 from itertools import pairwise
 
 import pytest
+import pytest_asyncio
 
 from bitnexus.node.api.handlers.submit import single_replies
-from bitnexus.node.api.http import jobs
+from bitnexus.node.api.http import batcher, jobs
 from bitnexus.node.protocol.outcomes import NoLeaderError, Refusal, RefusalReason, Wait
 from tests.node.api_fixture import TRANSACTIONS
 from tests.node.http_line import HOST, ID, STATUS, Line, iterate_until, reset, submit
 from tests.node.leftovers import FreedProbe
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -162,6 +164,104 @@ async def test_receipt_requests_of_one_iteration_share_a_barrier(stage, monkeypa
     assert ["committed"] * 3 + ["unknown", "pending"] == [answer["status"] for answer in answers]
     assert ids[:3] == [answer["receipt"]["id"] for answer in answers[:3]]
     assert [10.0] == barriers
+
+
+class SlowLeader:
+    """Confirms a read barrier only when the test sets its result."""
+
+    def __init__(self, stage):
+        self.barriers = []
+        self.lines = []
+        self._stage = stage
+
+    async def read_barrier(self, **_):
+        self.barriers.append(asyncio.get_running_loop().create_future())
+        return await self.barriers[-1]
+
+    async def send(self, *requests):
+        """Send the requests in one iteration, and run the steps that follow without a timer."""
+        lines = [await Line(self._stage).open() for _ in requests]
+        self.lines += lines
+        for line, request in zip(lines, requests, strict=True):
+            line.end.data_received(request)
+        for _ in range(5):
+            await asyncio.sleep(0)
+        return lines
+
+
+@pytest_asyncio.fixture
+async def leader(stage, monkeypatch):
+    """A slow leader for which three reads are many, and whose delay has no time limit."""
+    leader = SlowLeader(stage)
+    monkeypatch.setattr(stage.node, "read_barrier", leader.read_barrier)
+    monkeypatch.setattr(batcher, "MANY_READS", 3)
+    monkeypatch.setattr(batcher, "MAX_DELAY_S", 3600)
+    yield leader
+    for line in leader.lines:
+        if not line.end.gone.done():
+            reset(line.writer)
+            await line.end.gone
+
+
+READ = receipt_of(ID.decode())
+
+
+async def test_reads_are_delayed_only_while_many_await_their_confirmation(leader):
+    for count in (1, 2, 3):
+        await leader.send(READ)
+        assert count == len(leader.barriers)
+    (delayed,) = await leader.send(READ)
+    assert 3 == len(leader.barriers)
+    leader.barriers[0].set_result(0)
+    await iterate_until(lambda: len(leader.barriers) == 4)
+    assert delayed.end.job is not None  # an earlier barrier confirms nothing for it
+    leader.barriers[3].set_result(0)
+    assert [200] == statuses([await delayed.answer()])
+
+
+async def test_delayed_reads_share_a_barrier_that_begins_after_the_last(leader):
+    await leader.send(READ, READ, READ)
+    lines = []
+    for barriers in (1, 1, 2):
+        lines += await leader.send(READ)
+        assert barriers == len(leader.barriers)
+    (later,) = await leader.send(READ)
+    leader.barriers[1].set_result(0)
+    assert [200] * 3 == statuses([await line.answer() for line in lines])
+    assert later.end.job is not None
+
+
+async def test_delay_of_a_read_ends_without_a_confirmation(leader, monkeypatch):
+    monkeypatch.setattr(batcher, "MAX_DELAY_S", 0.001)
+    await leader.send(READ, READ, READ)
+    for barriers in (2, 3):
+        await leader.send(READ)
+        await until(lambda count=barriers: len(leader.barriers) == count)
+
+
+@pytest.mark.parametrize(
+    ("request_bytes", "status"),
+    [(submit(), 201), (receipt_of(ID.decode(), b"?consistency=local"), 200)],
+)
+async def test_writes_and_local_reads_are_never_delayed(leader, request_bytes, status):
+    await leader.send(READ, READ, READ)
+    _, other = await leader.send(READ, request_bytes)
+    assert 2 == len(leader.barriers)
+    assert [status] == statuses([await other.answer()])
+
+
+async def test_reads_with_min_index_delay_no_other_read(leader):
+    await leader.send(*[receipt_of(ID.decode(), b"?min_index=99")] * 3)
+    await leader.send(READ)
+    assert 2 == len(leader.barriers)
+
+
+async def test_abandoned_reads_delay_no_other_read(leader):
+    for line in await leader.send(READ, READ, READ):
+        reset(line.writer)
+        await line.end.gone
+    await leader.send(READ)
+    assert 2 == len(leader.barriers)
 
 
 async def test_receipt_on_disk_is_read_separately_without_another_barrier(stage):
