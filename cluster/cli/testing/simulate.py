@@ -180,6 +180,8 @@ def run_simulate(options: SimulateOptions) -> ExitCode:
         _print_summary(seeds, summary)
         _print_incomplete(summary)
         _print_failures(summary.failed, reports)
+        if not summary.failed and not summary.incomplete:
+            print_line(f"Check passed: {counted(count, 'seed')}, no violations.")
     if summary.failed:
         return ExitCode.FAILED
     return ExitCode.INPUT if summary.incomplete else ExitCode.OK

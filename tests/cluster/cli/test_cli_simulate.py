@@ -53,6 +53,7 @@ def test_a_clean_campaign_shows_what_it_did(tmp_path, capsys):
     assert ExitCode.OK == run_simulate(options(tmp_path))
     shown = capsys.readouterr().out
     assert "violations  0" in shown
+    assert shown.endswith("Check passed: 2 seeds, no violations.\n")
     assert re.search(r"leaders elected +\d+ +2\n", shown)
     assert re.search(r"evictions from the transfer cache +0 +0\n", shown)
     assert [] == list(tmp_path.iterdir())
@@ -200,6 +201,7 @@ def test_a_skipped_fault_of_a_scenario_makes_the_check_incomplete():
     shown, as_json = (CliRunner().invoke(app, [*command, *more]) for more in ([], ["--json"]))
     assert (ExitCode.INPUT, ExitCode.INPUT) == (shown.exit_code, as_json.exit_code)
     assert "Check incomplete: in 1 of 1 run" in shown.stdout
+    assert "Check passed" not in shown.stdout
     faults = [
         "duplicate-identity: it needs real processes",
         "wrong-cluster: the run ended before it could begin",
