@@ -2,14 +2,13 @@
 
 The connection uses a blocking socket on its own thread, because an asyncio socket discards a 413 if
 the receiver closes the connection during the upload. httpcore provides only the socket and TLS,
-because its HTTP layer costs several times as much as the rest of a webhook.
+because its HTTP layer would almost double a webhook's cost. The client's `Connection` speaks HTTP.
 """
 
 from __future__ import annotations
 
 import asyncio
 import base64
-import re
 import threading
 import time
 from concurrent.futures import Future
@@ -18,8 +17,10 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import httpcore
-import httptools
 import httpx
+
+from bitnexus.node.client.policy.messages import ReadError
+from bitnexus.node.client.transport.http11 import READ_BYTES, Connection
 
 if TYPE_CHECKING:
     import ssl
@@ -28,16 +29,14 @@ REQUEST_TIMEOUT_S: Final = 30.0
 _MAX_TIMEOUT_S: Final = 240.0
 _BODY_TIMEOUT_S: Final = 0.2
 _MAX_BODY_BYTES: Final = 64 << 10
-_MAX_HEAD_BYTES: Final = 100 << 10
 _KEEP_ALIVE_S: Final = 5.0
 """An idle connection is not used after this time, because a firewall may have dropped it."""
-_HEAD_END: Final = re.compile(rb"\n\r?\n")
-_STATUS_LINE: Final = re.compile(r"HTTP/\d\.\d (\d{3})(?!\S)")
 _FAILURES: Final = (
     httpcore.NetworkError,
     httpcore.ProtocolError,
     httpcore.ProxyError,
     httpcore.TimeoutException,
+    ReadError,
     OSError,
     UnicodeError,
 )
@@ -117,45 +116,44 @@ class _Connection:
         self._url = url
         self._proxy = proxy
         self._tls = tls
-        self._stream: httpcore.NetworkStream | None = None
+        self._stream: _Stream | None = None
         self._reusable_until = 0.0
         # An executor's thread would delay the exit after SIGTERM until the receiver responds.
-        threading.Thread(target=self._run, daemon=True).start()
+        threading.Thread(target=lambda: asyncio.run(self._run()), daemon=True).start()
 
-    def _run(self) -> None:
+    async def _run(self) -> None:
         while request := self.requests.get():
             try:
-                stream = self._open()
-                with suppress(httpcore.WriteError):  # the receiver may have responded early
-                    stream.write(request.data, request.timeout_s)
-                head, received = _read_head(stream, request.timeout_s)
+                stream = await self._open()
+                stream.timeout_s = request.timeout_s
+                http = Connection("", stream)
+                head = await http.begin(request.data)
             except _FAILURES as error:
                 self._disconnect()
                 request.head.set_exception(error)
                 continue
-            request.head.set_result(head)
-            if _ResponseEnd().is_reusable(stream, received):
+            request.head.set_result(ResponseHead(head.status, dict(head.headers)))
+            stream.timeout_s = _BODY_TIMEOUT_S
+            if await _discard_body(http):
                 self._reusable_until = time.monotonic() + _KEEP_ALIVE_S
             else:
                 self._disconnect()
         self._disconnect()
 
-    def _open(self) -> httpcore.NetworkStream:
+    async def _open(self) -> _Stream:
         """Return the idle connection if the receiver has not closed it, or else a new one."""
         is_fresh = time.monotonic() < self._reusable_until
-        if self._stream and is_fresh and not self._stream.get_extra_info("is_readable"):
+        if self._stream and is_fresh and await self._stream.is_quiet():
             return self._stream
         self._disconnect()
         url, proxy = self._url, self._proxy
         first = proxy or url
-        host = first.raw_host.decode()
-        self._stream = httpcore.SyncBackend().connect_tcp(host, _port(first), REQUEST_TIMEOUT_S)
+        self._stream = _Stream(first)
         if first.scheme == "https":
-            self._stream = self._stream.start_tls(self._tls, host, REQUEST_TIMEOUT_S)
+            self._stream.start_tls(self._tls, first)
         if proxy is not None and url.scheme == "https":
-            _open_tunnel(self._stream, url, proxy)
-            host = url.raw_host.decode()
-            self._stream = self._stream.start_tls(self._tls, host, REQUEST_TIMEOUT_S)
+            await _open_tunnel(self._stream, url, proxy)
+            self._stream.start_tls(self._tls, url)
         return self._stream
 
     def _disconnect(self) -> None:
@@ -164,56 +162,52 @@ class _Connection:
             self._stream = None
 
 
-class _ResponseEnd:
-    """Finds the end of a response. An invalid response only costs the connection."""
+class _Stream:
+    """An `http11.Stream` that blocks its thread. It supports TLS inside a proxy's TLS."""
 
-    def __init__(self) -> None:
-        self._parser = httptools.HttpResponseParser(self)
-        self._keeps_alive: bool | None = None
+    def __init__(self, url: httpx.URL) -> None:
+        self.timeout_s = REQUEST_TIMEOUT_S
+        host = url.raw_host.decode()
+        self._socket = httpcore.SyncBackend().connect_tcp(host, _port(url), self.timeout_s)
 
-    def is_reusable(self, stream: httpcore.NetworkStream, received: bytes) -> bool:
-        """Discard the rest of a response that begins with `received`, if it is small and quick."""
-        deadline_s, size_bytes = time.monotonic() + _BODY_TIMEOUT_S, 0
-        with suppress(httptools.HttpParserError, httptools.HttpParserUpgrade, *_FAILURES):
-            while received and size_bytes <= _MAX_BODY_BYTES and time.monotonic() <= deadline_s:
-                self._parser.feed_data(received)
-                if self._keeps_alive is not None:
-                    return self._keeps_alive
-                received = stream.read(_MAX_BODY_BYTES, _BODY_TIMEOUT_S)
-                size_bytes += len(received)
-        return False
+    def start_tls(self, tls: ssl.SSLContext, url: httpx.URL) -> None:
+        self._socket = self._socket.start_tls(tls, url.raw_host.decode(), self.timeout_s)
 
-    def on_message_complete(self) -> None:
-        self._keeps_alive = self._parser.should_keep_alive()
+    def write(self, data: bytes) -> None:
+        with suppress(httpcore.WriteError):  # the receiver may have responded early
+            self._socket.write(data, self.timeout_s)
+
+    async def read(self) -> bytes:
+        return self._socket.read(READ_BYTES, self.timeout_s)
+
+    async def is_quiet(self) -> bool:
+        return not self._socket.get_extra_info("is_readable")
+
+    def acknowledged_bytes(self) -> int:
+        return 0
+
+    def close(self) -> None:
+        self._socket.close()
 
 
-def _open_tunnel(stream: httpcore.NetworkStream, url: httpx.URL, proxy: httpx.URL) -> None:
+async def _discard_body(http: Connection) -> bool:
+    """Read a body if it is small and quick. Return True if the connection is reusable."""
+    deadline_s, size_bytes = time.monotonic() + _BODY_TIMEOUT_S, 0
+    with suppress(*_FAILURES):
+        while size_bytes <= _MAX_BODY_BYTES and time.monotonic() <= deadline_s:
+            if not (part := await http.read_part()):
+                return http.is_reusable
+            size_bytes += len(part)
+    return False
+
+
+async def _open_tunnel(stream: _Stream, url: httpx.URL, proxy: httpx.URL) -> None:
     address = url.netloc.decode() if url.port else f"{url.netloc.decode()}:{_port(url)}"
     fields = {"host": address} | _credentials("proxy-authorization", proxy)
-    stream.write(_request_head(f"CONNECT {address}", fields), REQUEST_TIMEOUT_S)
-    status = _read_head(stream, REQUEST_TIMEOUT_S)[0].status
+    request = _request_head(f"CONNECT {address}", fields)
+    status = (await Connection("", stream).begin(request)).status
     if not httpx.codes.is_success(status):
         raise httpcore.ProxyError(f"{status} {httpx.codes.get_reason_phrase(status)}")
-
-
-def _read_head(stream: httpcore.NetworkStream, timeout_s: float) -> tuple[ResponseHead, bytes]:
-    """Skip any interim responses. Return the final head, and the received bytes from its start."""
-    received = b""
-    while True:
-        while (end := _HEAD_END.search(received)) is None:
-            if len(received) > _MAX_HEAD_BYTES:
-                raise httpcore.RemoteProtocolError("the response's headers are too large")
-            if not (more := stream.read(_MAX_HEAD_BYTES, timeout_s)):
-                raise httpcore.RemoteProtocolError("the connection closed without a response")
-            received += more
-        first, *lines = received[: end.start()].decode("latin-1").split("\n")
-        if (found := _STATUS_LINE.match(first)) is None:
-            raise httpcore.RemoteProtocolError("the response has no valid status line")
-        if not httpx.codes.is_informational(status := int(found[1])):
-            fields = (line.partition(":") for line in lines)
-            headers = {name.lower(): value.strip() for name, _, value in fields}
-            return ResponseHead(status, headers), received
-        received = received[end.end() :]
 
 
 def _request_head(start: str, fields: dict[str, str]) -> bytes:

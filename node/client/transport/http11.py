@@ -38,6 +38,9 @@ _ECHO: Final = "\0"
 _TLS_ALERT: Final = b"\x15\x03"
 """The first bytes that a TLS server sends in response to a plain HTTP request."""
 _CUT_SHORT: Final = "the connection closed before the response was complete"
+_LINE_END: Final = re.compile(rb"\n")
+_HEAD_END: Final = re.compile(rb"\n\r?\n")
+"""A line may end without CR (RFC 9112 §2.2), as in a hand-written webhook receiver."""
 _CHUNK_SIZE: Final = re.compile(r"\s*([0-9a-fA-F]{1,15})\s*(?:;|$)")
 _LENGTH: Final = re.compile(r"[0-9]{1,18}")
 _STATUS: Final = re.compile(r"HTTP/1\.([0-9]) ([0-9]{3})")
@@ -99,14 +102,7 @@ class Connection:
         self, request: bytes, request_id: str, attempt: Attempt, *, is_streamed: bool
     ) -> Response:
         """Return the response to a request. With `is_streamed`, the body of a 200 stays unread."""
-        self.used_at = monotonic()
-        self.stream.write(request)
-        while True:
-            head = _parse_head((await self._read_until(b"\r\n\r\n")).replace(request_id, _ECHO))
-            if head.status >= _OK:
-                break
-        self._left_bytes, self._is_chunked = head.size_bytes, head.is_chunked
-        self.is_reusable = head.may_stay
+        head = await self.begin(request, request_id)
         if is_streamed and head.status == _OK:
             body, self.is_reusable = b"", False
         elif head.size_bytes == len(self._buffer) and not head.is_chunked:
@@ -115,6 +111,18 @@ class Connection:
             body = await self._read_body(attempt)
         returned_id = head.headers.get("x-request-id", "").replace(_ECHO, request_id)
         return Response(self.url, head.status, head.headers, body, returned_id)
+
+    async def begin(self, request: bytes, request_id: str = _ECHO) -> _Head:
+        """Send a request, and return the head of its response. `read_part` returns the body."""
+        self.used_at = monotonic()
+        self.stream.write(request)
+        while True:
+            head = _parse_head((await self._read_until(_HEAD_END)).replace(request_id, _ECHO))
+            if head.status >= _OK:
+                break
+        self._left_bytes, self._is_chunked = head.size_bytes, head.is_chunked
+        self.is_reusable = head.may_stay
+        return head
 
     async def read_part(self) -> bytes:
         """Return the next part of the body, or b"" at its end."""
@@ -140,22 +148,22 @@ class Connection:
         return b"".join(parts)
 
     async def _begin_chunk(self) -> None:
-        line = (await self._read_until(b"\n")).strip() or await self._read_until(b"\n")
+        line = (await self._read_until(_LINE_END)).strip() or await self._read_until(_LINE_END)
         if not (found := _CHUNK_SIZE.match(line)):
             raise ReadError("the response has an invalid chunk")
         self._left_bytes = int(found[1], 16)
         if not self._left_bytes:
             self._is_chunked = False
             try:
-                while (await self._read_until(b"\n")).strip():
+                while (await self._read_until(_LINE_END)).strip():
                     pass
             except ReadError:  # the body is complete without its trailers
                 self.is_reusable = False
 
-    async def _read_until(self, separator: bytes) -> str:
+    async def _read_until(self, separator: re.Pattern[bytes]) -> str:
         """Consume the next separator, and return the text before it."""
         data = self._buffer or await self.stream.read()
-        while (end := data.find(separator, 0, _MAX_HEAD_BYTES)) < 0:
+        while not (found := separator.search(data, 0, _MAX_HEAD_BYTES)):
             if len(data) >= _MAX_HEAD_BYTES:
                 raise ReadError(f"the response has a header of more than {_MAX_HEAD_BYTES} bytes")
             if data.startswith(_TLS_ALERT):
@@ -163,8 +171,8 @@ class Connection:
             if not (received := data and await self.stream.read()):
                 raise ReadError(_CUT_SHORT)
             data += received
-        self._buffer = data[end + len(separator) :]
-        return data[:end].decode("latin-1")
+        self._buffer = data[found.end() :]
+        return data[: found.start()].decode("latin-1")
 
 
 class Pool:
@@ -237,9 +245,9 @@ class Pool:
 
 @lru_cache(maxsize=64)
 def _parse_head(text: str) -> _Head:
-    status_line, *lines = text.split("\r\n")
+    status_line, *lines = text.split("\n")
     if not (found := _STATUS.match(status_line)):
-        raise ReadError(f"the response is not HTTP/1.1: {status_line[:40]!r}")
+        raise ReadError(f"the response is not HTTP/1.1: {status_line.rstrip()[:40]!r}")
     status, headers = int(found[2]), dict[str, str]()
     for line in lines:
         name, _, value = line.partition(":")

@@ -154,8 +154,8 @@ async def test_unusual_response_leaves_the_next_request_intact(response):
 @pytest.mark.parametrize(
     ("response", "message_id", "cause"),
     [
-        ("200 OK\r\n", "msg_1", "closed without a response"),
-        ("200 OK\r\na: " + "x" * 110_000, "msg_1", "too large"),
+        ("200 OK\r\n", "msg_1", "closed before the response was complete"),
+        ("200 OK\r\na: " + "x" * 110_000, "msg_1", "header of more than"),
         (OK, "msg_1\r\nhost: other", "control character"),
     ],
     ids=["incomplete", "large", "line break in the id"],
