@@ -40,6 +40,7 @@ class Workload(StrEnum):
     PAYMENTS_SPREAD = "payment mix, 32 workers, an address per node"
     PAYMENTS_BATCHED = "batched transfers, text ids and a scoped token"
     BALANCES_8 = "balances, 8 workers"
+    FOLLOWER_BALANCES_8 = "balances at followers, 8 workers"
     LOCAL_BALANCES_8 = "local balances, 8 workers"
     MANY_BALANCES_8 = "50 balances per call, 8 workers"
     PAGES_8 = "pages of old entries, 8 workers"

@@ -53,10 +53,9 @@ MIXES: Final = {
 SECURE_LOADS: Final = MIXES | {
     Workload.PAYMENTS_BATCHED: Application(processes=4, batch=BATCH),
     Workload.PAYMENTS_SPREAD: MIXES[Workload.PAYMENTS_32],
-    Workload.FOLLOWER_PAGES: MIXES[Workload.APPLICATION]._replace(pages_at_followers=True),
-    Workload.LOCAL_PAGES: MIXES[Workload.APPLICATION]._replace(
-        pages_at_followers=True, local="page"
-    ),
+    Workload.FOLLOWER_PAGES: MIXES[Workload.APPLICATION]._replace(at_followers="page"),
+    Workload.LOCAL_PAGES: MIXES[Workload.APPLICATION]._replace(at_followers="page", local="page"),
+    Workload.FOLLOWER_BALANCES_8: MIXES[Workload.BALANCES_8]._replace(at_followers="balance"),
     Workload.LOCAL_BALANCES_8: MIXES[Workload.BALANCES_8]._replace(local="balance"),
 }
 READ_PAGES: Final = frozenset(one for one, mix in SECURE_LOADS.items() if "page" in mix.steps)
@@ -70,6 +69,7 @@ _SHORT_TURNS: Final = {
     Workload.PAYMENTS_8,
     Workload.ONE_FEE_8,
     Workload.BALANCES_8,
+    Workload.FOLLOWER_BALANCES_8,
     Workload.LOCAL_BALANCES_8,
 }
 """A short turn of another workload would contain too few calls of each client."""

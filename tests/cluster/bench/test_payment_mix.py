@@ -2,7 +2,7 @@
 
 import sys
 from itertools import islice
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -119,3 +119,24 @@ async def test_the_failure_of_a_worker_is_reported_with_its_cause(tmp_path, call
 def test_turns_are_pooled_without_their_pauses():
     timings = payments.timings_of([payments.Turn(1, [0.5, 0.5]), payments.Turn(4, [1, 1, 2])])
     assert Timings(count=5, per_s=1, p50_ms=1_000, p99_ms=2_000) == timings
+
+
+@pytest.mark.parametrize(
+    ("workload", "readers"),
+    [(Workload.BALANCES_8, {"n1,n2,n3"}), (Workload.FOLLOWER_BALANCES_8, {"n2", "n3"})],
+)
+def test_balances_are_read_at_the_named_nodes(monkeypatch, workload, readers):
+    read_at = set()
+
+    def connect(urls, **_):
+        ledger = MagicMock()
+        ledger.__enter__.return_value = ledger
+        ledger.cluster.return_value = Mock(node=urls, leader="n1")
+        ledger.account.side_effect = lambda *_, **__: read_at.add(urls)
+        return ledger
+
+    monkeypatch.setattr(payments, "Ledger", connect)
+    for number in range(2):
+        calls = payments._worker_calls(SECURE_LOADS[workload], "n1,n2,n3", "", "", number)
+        list(islice(calls, payments.CYCLE + 1))
+    assert readers == read_at
