@@ -152,9 +152,6 @@ class ProofGroup(OneLineGroup):
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401 - the base's signature
         """Resolve the subcommand, using `get` if the first argument resembles no subcommand."""
-        if "--no-balance" in args:
-            detail = "omit --no-balance: a proof discloses a balance only with --account NAME"
-            raise CommandError(detail, ExitCode.USAGE)
         is_id = not get_close_matches(args[0], self.list_commands(ctx), cutoff=0.8)
         if args[0].isalpha() and args[1:] and not args[1].startswith("-"):
             is_id = False  # `get` takes one argument, so this is a guess such as `validate FILE`
