@@ -316,12 +316,15 @@ def _print_notes(report: Report, request: ReconcileRequest) -> None:
             "earlier payments may still be in transit. Download a period of more than "
             f"{counted(window.days, 'day')}, or concatenate the daily CAMT.053 or MT940 files"
         )
-    waiting = [
-        line
-        for one in report.findings
-        if one.status == "ambiguous" and not report.is_explained(one)
-        for line in one.lines
+    undecided = [
+        one for one in report.findings if one.status == "ambiguous" and not report.is_explained(one)
     ]
+    if request.confirm_amounts and any(one.basis == "amount" for one in undecided):
+        print_note(
+            "a match by amount alone needs a decision in `--decisions`. "
+            "To accept such a match if it is unique, pass `--no-confirm-amounts`"
+        )
+    waiting = [line for one in undecided for line in one.lines]
     if waiting and request.bank_only:
         print_note(
             f"--bank-only omits {counted(len(waiting), 'line')} that the ledger may already have. "

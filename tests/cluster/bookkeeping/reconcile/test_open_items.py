@@ -188,6 +188,7 @@ def test_a_match_by_amount_waits_by_default_and_is_always_printed(bank, options)
     bank.record(("03-17", -250, "PO-49530"))
     bank.lines.append(("03-20", -250, "Unknown Ltd mandate M-7731"))
     assert ["ambiguous"] == statuses(bank.report(MARCH, DIFFERS))
+    assert "--no-confirm-amounts" in bank.run(MARCH, DIFFERS).stderr
     assert "Unknown Ltd" in bank.run(f"{MARCH} --no-confirm-amounts {options}").stdout
 
 
