@@ -1,5 +1,6 @@
 """The supervisor of a local cluster, tested with fake nodes that start instantly."""
 
+import shutil
 import socket
 import sys
 from contextlib import asynccontextmanager
@@ -8,11 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from bitnexus import LedgerClient
 from bitnexus.cluster.errors import ClusterError, ExitCode
 from bitnexus.cluster.local.directory import FREE_PORT, Shape, open_directory
 from bitnexus.cluster.local.process import Backoff, ProcessState
 from bitnexus.cluster.local.supervisor import EMBEDDED, ClusterOptions, LocalCluster
 from bitnexus.node.config import split_address
+from tests.support.local_cluster import local_cluster
 from tests.support.waiting import until
 
 FAKE_NODE = Path(__file__).with_name("fake_node.py")
@@ -250,6 +253,22 @@ async def test_cluster_runs_without_postgresql_for_a_user_without_a_name(tmp_pat
     async with running(replace(options_for(tmp_path), postgres=EMBEDDED)) as (cluster, reports):
         assert cluster.postgres_dsn is None
         assert any("PostgreSQL requires a user name" in report for report in reports)
+
+
+@pytest.mark.postgres
+@pytest.mark.asyncio
+async def test_a_copied_directory_records_although_its_embedded_database_is_new(tmp_path):
+    """An empty database can never confirm a copied chain."""
+    async with local_cluster(tmp_path / "original", nodes=1):
+        pass
+    copied = shutil.copytree(tmp_path / "original", tmp_path / "copied")
+    async with (
+        local_cluster(copied, nodes=1, postgres=EMBEDDED) as cluster,
+        LedgerClient(cluster.urls, timeout_s=DEADLINE_S) as ledger,
+    ):
+        assert cluster.postgres_dsn is not None
+        receipt = await ledger.record_transaction(user_id="ada", kind="note", payload=1)
+        assert receipt.index > 0
 
 
 @pytest.mark.asyncio
