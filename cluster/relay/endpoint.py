@@ -125,7 +125,7 @@ class _Connection:
         while request := self.requests.get():
             try:
                 stream = await self._open()
-                stream.timeout_s = request.timeout_s
+                stream.deadline_s = time.monotonic() + request.timeout_s
                 http = Connection("", stream)
                 head = await http.begin(request.data)
             except _FAILURES as error:
@@ -133,7 +133,7 @@ class _Connection:
                 request.head.set_exception(error)
                 continue
             request.head.set_result(ResponseHead(head.status, dict(head.headers)))
-            stream.timeout_s = _BODY_TIMEOUT_S
+            stream.deadline_s = time.monotonic() + _BODY_TIMEOUT_S
             if await _discard_body(http):
                 self._reusable_until = time.monotonic() + _KEEP_ALIVE_S
             else:
@@ -166,19 +166,20 @@ class _Stream:
     """An `http11.Stream` that blocks its thread. It supports TLS inside a proxy's TLS."""
 
     def __init__(self, url: httpx.URL) -> None:
-        self.timeout_s = REQUEST_TIMEOUT_S
+        self.deadline_s = time.monotonic() + REQUEST_TIMEOUT_S
+        """The end of all reads and writes, because a response can be endless."""
         host = url.raw_host.decode()
-        self._socket = httpcore.SyncBackend().connect_tcp(host, _port(url), self.timeout_s)
+        self._socket = httpcore.SyncBackend().connect_tcp(host, _port(url), REQUEST_TIMEOUT_S)
 
     def start_tls(self, tls: ssl.SSLContext, url: httpx.URL) -> None:
-        self._socket = self._socket.start_tls(tls, url.raw_host.decode(), self.timeout_s)
+        self._socket = self._socket.start_tls(tls, url.raw_host.decode(), REQUEST_TIMEOUT_S)
 
     def write(self, data: bytes) -> None:
         with suppress(httpcore.WriteError):  # the receiver may have responded early
-            self._socket.write(data, self.timeout_s)
+            self._socket.write(data, self._left_s())
 
     async def read(self) -> bytes:
-        return self._socket.read(READ_BYTES, self.timeout_s)
+        return self._socket.read(READ_BYTES, self._left_s())
 
     async def is_quiet(self) -> bool:
         return not self._socket.get_extra_info("is_readable")
@@ -189,12 +190,17 @@ class _Stream:
     def close(self) -> None:
         self._socket.close()
 
+    def _left_s(self) -> float:
+        if (left_s := self.deadline_s - time.monotonic()) <= 0:
+            raise httpcore.ReadTimeout
+        return left_s
+
 
 async def _discard_body(http: Connection) -> bool:
     """Read a body if it is small and quick. Return True if the connection is reusable."""
-    deadline_s, size_bytes = time.monotonic() + _BODY_TIMEOUT_S, 0
+    size_bytes = 0
     with suppress(*_FAILURES):
-        while size_bytes <= _MAX_BODY_BYTES and time.monotonic() <= deadline_s:
+        while size_bytes <= _MAX_BODY_BYTES:
             if not (part := await http.read_part()):
                 return http.is_reusable
             size_bytes += len(part)

@@ -167,6 +167,34 @@ async def test_invalid_head_is_no_response(response, message_id, cause):
             await target.post(headers, b"{}")
 
 
+@pytest.mark.parametrize(
+    ("head", "line"),
+    [
+        (b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n0\r\n", b"trailer: a\r\n"),
+        (b"", b"HTTP/1.1 102 Processing\r\n\r\n"),
+    ],
+    ids=["trailers", "interim responses"],
+)
+async def test_endless_response_is_disconnected(head, line, monkeypatch):
+    monkeypatch.setattr(endpoint, "REQUEST_TIMEOUT_S", 0.5)
+    disconnected = asyncio.Event()
+
+    async def respond(reader, writer):
+        await read_headers(reader)
+        writer.write(head)
+        with suppress(ConnectionError):
+            while True:
+                writer.write(line * 100)
+                await writer.drain()
+                await asyncio.sleep(0)
+        disconnected.set()
+
+    async with listening(respond) as url, asyncio.timeout(10):
+        with closing(Endpoint(url)) as target, suppress(NoResponseError):
+            await target.post({}, b"")
+        await disconnected.wait()
+
+
 async def test_cancellation_that_coincides_with_the_response_is_not_lost():
     def respond_and_cancel(request):
         request.head.set_result(ResponseHead(204, {}))
