@@ -143,7 +143,11 @@ class FileRequest(ReadRequest):
     ] = False
     rest: Annotated[
         bool,
-        file_option("--rest", help="Record only the missing part of a file without dates or ids."),
+        file_option(
+            "--rest",
+            help="Record only the missing rows, and exit with 0 if no row is missing. A table "
+            "without dates or ids needs this option to resume.",
+        ),
     ] = False
     again: Annotated[
         bool, file_option("--again", help="Record the whole file, even if it is already recorded.")

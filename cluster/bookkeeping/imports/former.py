@@ -6,6 +6,7 @@ question can change the ids of rows that are already recorded.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, BinaryIO
 from uuid import UUID
 
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from bitnexus.cluster.bookkeeping.imports.matching import Matches
+    from bitnexus.cluster.bookkeeping.imports.restated import Restated
     from bitnexus.cluster.bookkeeping.imports.tables import Table
     from bitnexus.node.client.ledger import LedgerClient
 
@@ -29,9 +31,10 @@ async def match_former_readings(
     scratch: BinaryIO,
     rows: Callable[[], Iterator[Row]],
     matches: Matches,
+    restated: Restated,
 ) -> None:
     """Mark each such row as known if its amount is unchanged, and otherwise as a conflict."""
-    for former in table.former_readings():
+    for former in _readings(table, restated.currency):
         staging = Staging(scratch, table.options.source)
         records = (staged_record(former, one) for one in former.read() if isinstance(one, Record))
         try:
@@ -40,7 +43,8 @@ async def match_former_readings(
         except TableError:
             continue  # No version can have recorded this reading.
         current = {row.line: (row.key, row.amount) for row in rows()}
-        keys = {key for key, _ in current.values()}  # A refund can have its charge's former key.
+        # A refund can have its charge's former key.
+        keys = {key for key, _ in current.values()} | {row.key for row in restated.rows()}
         changed = (
             row
             for row in (Row.of(one.entry) for one in staging)
@@ -76,3 +80,12 @@ async def misdated_rows(ledger: LedgerClient, table: Table, rows: Iterator[Row])
         for line, one in (await latest_attempts(ledger, redated.values())).items()
         if one.transfer.status == "posted" and one.transfer.date != redated[line].date
     }
+
+
+def _readings(table: Table, currency: str | None) -> Iterator[Table]:
+    """Yield each former reading with and without `--currency`."""
+    for former in table.former_readings():
+        yield former
+        with suppress(TableError):
+            if restated := former.restated(currency):
+                yield restated

@@ -14,7 +14,12 @@ import msgspec
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, TableError
 from bitnexus.cluster.bookkeeping.imports.series import series_key
 from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue, Payment
-from bitnexus.cluster.bookkeeping.imports.transfers import latest_attempts, mark_of, read_attempts
+from bitnexus.cluster.bookkeeping.imports.transfers import (
+    latest_attempts,
+    mark_of,
+    merge_attempt,
+    read_attempts,
+)
 from bitnexus.node.protocol.input.identifiers import IdSource, id_to_bytes
 from bitnexus.node.protocol.input.references import id_of_reference, is_uuid8
 from bitnexus.node.protocol.input.uuid7 import uuid_text
@@ -80,12 +85,10 @@ async def add_kept_attempts(
     found = await read_attempts(ledger, {key: _clue(key, row) for key, row in keyed})
     rekeyed = []
     for key, row in keyed:
-        derived, kept = attempts.get(row.line), found.get(key)
+        kept = found.get(key)
         if kept and (is_kept or (mark_of(kept.transfer) and _resembles(row, kept.transfer))):
             spent.add(row.line)
-            is_latest = derived is None or kept.transfer.index > derived.transfer.index
-            if is_latest or _is_in_effect(kept):
-                attempts[row.line] = kept._replace(number=derived.number if derived else -1)
+            merge_attempt(attempts, row.line, kept)
         own_key = series_key(id_of_reference(row.account, row.id or ""))
         if is_kept and own_key != row.key and not _is_in_effect(attempts.get(row.line)):
             rekeyed.append(
@@ -104,7 +107,7 @@ def _clue(uuid: str, row: Row) -> Clue:
 
 
 def _is_in_effect(attempt: Attempt | None) -> bool:
-    return attempt is not None and not (attempt.is_undone or attempt.transfer.reason)
+    return attempt is not None and attempt.is_in_effect
 
 
 def _resembles(row: Row, transfer: Transfer) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import shlex
 from contextlib import suppress
+from copy import copy
 from decimal import Decimal
 from itertools import combinations, islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -16,7 +17,7 @@ from uuid import UUID
 
 import msgspec
 
-from bitnexus.cluster.bookkeeping.imports.amounts import SHARED_SYMBOLS
+from bitnexus.cluster.bookkeeping.imports.amounts import SHARED_SYMBOLS, currency_code
 from bitnexus.cluster.bookkeeping.imports.balance_labels import Label, mentions_balance, rate_label
 from bitnexus.cluster.bookkeeping.imports.balance_rows import MIN_SUMMED_ROWS
 from bitnexus.cluster.bookkeeping.imports.balances import BalanceCheck, Period
@@ -44,7 +45,12 @@ from bitnexus.cluster.bookkeeping.imports.names import (
     listed,
     summary_labels,
 )
-from bitnexus.cluster.bookkeeping.imports.options import NO_COLUMN, FileOptions
+from bitnexus.cluster.bookkeeping.imports.options import (
+    CONSTANT,
+    NO_COLUMN,
+    FileOptions,
+    UndoOptions,
+)
 from bitnexus.cluster.bookkeeping.imports.review import Evidence, Review
 from bitnexus.cluster.bookkeeping.imports.row_checks import RowChecks
 from bitnexus.cluster.bookkeeping.imports.rows import DELIMITERS, ErrorCell, HiddenRow
@@ -235,6 +241,25 @@ class Table:
                 if reading not in seen:
                     seen.append(reading)
                     yield Table(self._rows, options)
+
+    def restated(self, currency: str | None) -> Table | None:
+        """Return the table with the option `--currency =CODE` added or omitted. Raises TableError.
+
+        `currency` is the currency of the accounts. Returns None if the option contradicts it.
+        """
+        options, given = self.options, self.options.currency or ""
+        is_stated = given.startswith(CONSTANT)
+        code = given.removeprefix(CONSTANT)
+        if currency is None or (is_stated and (currency_code(code) or code.upper()) != currency):
+            return None
+        if options.moves_money and not options.is_undo:  # The answers are already checked.
+            options = UndoOptions(**msgspec.structs.asdict(options))
+        options = msgspec.structs.replace(
+            options, currency=None if is_stated else CONSTANT + currency
+        )
+        table = copy(self)  # A bank statement keeps its entries.
+        Table.__init__(table, self._rows, options)
+        return table
 
     def uncorrected(self) -> Table | None:
         """Return the table as an earlier version read it with the same options, if that differs."""

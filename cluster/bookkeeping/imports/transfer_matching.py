@@ -16,6 +16,7 @@ from bitnexus.cluster.bookkeeping.imports.transfers import (
     PostedEntries,
     Row,
     latest_attempts,
+    merge_attempt,
 )
 from bitnexus.cluster.bookkeeping.imports.writers import is_from_other_statement
 from bitnexus.node.protocol.input.uuid7 import uuid_text
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from decimal import Decimal
 
+    from bitnexus.cluster.bookkeeping.imports.restated import Restated
     from bitnexus.cluster.bookkeeping.imports.staging import Staging
     from bitnexus.cluster.bookkeeping.imports.tables import Table
     from bitnexus.node.client.ledger import LedgerClient
@@ -60,6 +62,7 @@ class TransferMatcher:
         ledger: LedgerClient,
         posted: PostedEntries,
         missing: set[str],
+        restated: Restated,
         *,
         retries_declined: bool,
     ) -> Matches:
@@ -75,7 +78,7 @@ class TransferMatcher:
                 match := posted.take(*place)
             ):
                 matches.known[row.line] = match
-        attempts = await self._attempts(ledger, matches, missing)
+        attempts = await self._attempts(ledger, posted, matches, missing, restated)
         self.undone = {line: one for line, one in attempts.items() if one.is_undone}
         recorded = attempts.keys() - self.undone.keys()
         for one in (one for one in self._staging if one.row in recorded):
@@ -90,7 +93,9 @@ class TransferMatcher:
             match = posted.take(row.account, transfer.id) or Match(UUID(transfer.id).bytes)
             (matches.conflicts if is_changed else matches.known)[row.line] = match
         if self._statement_of not in missing:
-            await match_former_readings(ledger, self._table, self._scratch, self._rows, matches)
+            await match_former_readings(
+                ledger, self._table, self._scratch, self._rows, matches, restated
+            )
             for match in matches.known.values():
                 if match.identifier is not None and self._statement_of is not None:
                     posted.take(self._statement_of, uuid_text(match.identifier))
@@ -142,13 +147,22 @@ class TransferMatcher:
             )
 
     async def _attempts(
-        self, ledger: LedgerClient, matches: Matches, missing: set[str]
+        self,
+        ledger: LedgerClient,
+        posted: PostedEntries,
+        matches: Matches,
+        missing: set[str],
+        restated: Restated,
     ) -> dict[int, Attempt]:
         """Look up the rows that are not known yet, under their derived ids and the file's ids."""
         rows = (row for row in self._rows() if missing.isdisjoint((row.account, row.debited)))
         attempts = await latest_attempts(
             ledger, (row for row in rows if row.line not in matches.known)
         )
+        known = {*matches.known, *(line for line in attempts if attempts[line].is_in_effect)}
+        if posted.resembles_any(row for row in self._rows() if row.line not in known):
+            for line, attempt in (await restated.attempts(ledger, self._rows(), known)).items():
+                merge_attempt(attempts, line, attempt)
         is_kept = self._keeps_ids
         if self._has_ids:
             rows = (row for row in self._rows() if is_kept or set(row.accounts) - missing)

@@ -204,10 +204,33 @@ class Attempt(NamedTuple):
     """The latest recorded attempt of a row, counted from 0."""
 
     number: int
-    """The number of the last derived key that is spent, or -1 if only a kept id is spent."""
+    """The number of the last derived key that is spent, or -1 if only another id is spent."""
     transfer: Transfer
     is_undone: bool = False
     """Whether `--undo` reversed the transfer. A row that was reversed otherwise stays known."""
+    ended_index: int | None = None
+    """The block of the operation that ended the transfer."""
+
+    @property
+    def is_in_effect(self) -> bool:
+        """Whether the transfer was neither declined nor undone."""
+        return not (self.is_undone or self.transfer.reason)
+
+    def overlaps(self, other: Attempt) -> bool:
+        """Return whether both transfers were posted at the same time."""
+        first, second = sorted((self, other), key=lambda attempt: attempt.transfer.index)
+        if first.transfer.reason or second.transfer.reason:
+            return False
+        return first.ended_index is None or first.ended_index > second.transfer.index
+
+
+def merge_attempt(attempts: dict[int, Attempt], line: int, other: Attempt) -> None:
+    """Use a row's attempt under another id, if that attempt is in effect or is the latest."""
+    own = attempts.get(line)
+    if own is None:
+        attempts[line] = other._replace(number=-1)
+    elif not own.is_in_effect and (other.is_in_effect or other.transfer.index > own.transfer.index):
+        attempts[line] = other._replace(number=own.number)
 
 
 def mark_of(transfer: Transfer) -> str | None:
@@ -224,8 +247,11 @@ async def read_attempts(ledger: LedgerClient, clues: Mapping[str, Clue]) -> dict
         if transfer.ended_by
     }
     reversals = await existing_transfers(ledger, ended)
-    undos = {key for key, reversal in reversals.items() if mark_of(reversal)}
-    return {key: Attempt(0, found, found.ended_by in undos) for key, found in transfers.items()}
+    attempts = {key: Attempt(0, transfer) for key, transfer in transfers.items()}
+    for key, transfer in transfers.items():
+        if reversal := reversals.get(transfer.ended_by or ""):
+            attempts[key] = Attempt(0, transfer, bool(mark_of(reversal)), reversal.index)
+    return attempts
 
 
 async def latest_attempts(ledger: LedgerClient, rows: Iterable[Row]) -> dict[int, Attempt]:
@@ -338,6 +364,15 @@ class PostedEntries:
     def is_empty(self) -> bool:
         """True if no entry remains."""
         return not self._entries
+
+    def resembles_any(self, rows: Iterable[Row]) -> bool:
+        """Return whether a posted or reversed entry has a row's amount, and its date if any."""
+        entries = {
+            (account, entry.amount, day)
+            for (account, _), entry in self._entries.items()
+            for day in (entry.date, None)
+        }
+        return bool(entries) and any((row.account, row.amount, row.date) in entries for row in rows)
 
     def take_near(
         self, row: Row, *, needs_other: bool, texts_match: Callable[[str, str], bool] | None

@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 from collections import defaultdict
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -21,6 +22,7 @@ from bitnexus.cluster.bookkeeping.imports.transfers import (
     OPENING_MEMO,
     latest_attempts,
     mark_of,
+    merge_attempt,
 )
 from bitnexus.node.protocol.amounts import EXACT
 
@@ -29,6 +31,7 @@ if TYPE_CHECKING:
     from decimal import Decimal
 
     from bitnexus.cluster.bookkeeping.imports.balances import Period
+    from bitnexus.cluster.bookkeeping.imports.restated import Restated
     from bitnexus.cluster.bookkeeping.imports.transfers import Row
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.protocol.account_types import Transfer
@@ -59,11 +62,15 @@ class Target(NamedTuple):
         return exact_sum(one.amount for one in self.transfer.remaining if one.account == account)
 
 
-@dataclass(slots=True, repr=False)  # `asyncio.run` of Python 3.11 formats its result twice
+@dataclass(repr=False)  # `asyncio.run` of Python 3.11 formats its result twice
 class Imported:
     """The transfers of one import."""
 
     mark: str
+    restated: Restated
+    copy: int
+    """The copy of the file, which is 0 unless `--again` recorded it."""
+    row_count: int
     targets: list[Target] = field(default_factory=list)
     """The transfers that are not reversed yet."""
     reversed: int = 0
@@ -76,8 +83,16 @@ class Imported:
         """Look up the transfer of each row."""
         attempts = await latest_attempts(ledger, rows())
         await add_kept_attempts(ledger, rows(), attempts, is_kept=False)
+        posted = {line for line in attempts if attempts[line].transfer.status == "posted"}
+        if len(posted) < self.row_count:
+            for line, other in (
+                await self.restated.attempts(ledger, rows(), posted, self.copy)
+            ).items():
+                # Version 0.12 could record a row under both keys. These are two imports.
+                if line not in attempts or not attempts[line].overlaps(other):
+                    merge_attempt(attempts, line, other)
         marks = {mark_of(one.transfer) for one in attempts.values()}
-        self.is_unmarked = None in marks and self.mark not in marks
+        self.is_unmarked = None in marks and not any(map(self._is_own, marks))
         for row in (row for row in rows() if row.line in attempts):
             transfer = attempts[row.line].transfer
             amounts = {one.account: one.amount for one in transfer.postings}
@@ -133,7 +148,15 @@ class Imported:
                 self._add(one)
 
     def _has_mark(self, transfer: Transfer) -> bool:
-        return mark_of(transfer) == (None if self.is_unmarked else self.mark)
+        mark = mark_of(transfer)
+        return mark is None if self.is_unmarked else self._is_own(mark)
+
+    def _is_own(self, mark: str | None) -> bool:
+        return mark is not None and (mark == self.mark or mark == self._restated_mark)  # noqa: PLR1714 - computed on demand
+
+    @cached_property
+    def _restated_mark(self) -> str:
+        return import_mark(self.restated.rows(self.copy))
 
     def _add(self, target: Target) -> None:
         if target.transfer.status == "posted":

@@ -23,6 +23,7 @@ from bitnexus.cluster.bookkeeping.imports.lookups import Rights, read_rights
 from bitnexus.cluster.bookkeeping.imports.matching import Match, Matches, last_copy
 from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, TransferOptions
 from bitnexus.cluster.bookkeeping.imports.reconciliation import History, Plan, Reconciliation
+from bitnexus.cluster.bookkeeping.imports.restated import Restated
 from bitnexus.cluster.bookkeeping.imports.tables import BOOKING_COLUMNS, Record, Skipped, Table
 from bitnexus.cluster.bookkeeping.imports.totals import Totals
 from bitnexus.cluster.bookkeeping.imports.transfer_matching import DECLINED, TransferMatcher
@@ -94,6 +95,9 @@ class TransferImport(TableImport):
         self._statement_of = options.account
         """The account of a bank statement, or None for a list of transfers."""
         self._fee_account = options.fee_account
+        self._scratch = scratch
+        self._metadata_keys: dict[str, str] = {}
+        """Each key that a row has in its metadata, with a value."""
         self._days: set[str] = set()
         self._is_descending = True
         """Whether no row has a later date than the row above it."""
@@ -146,6 +150,7 @@ class TransferImport(TableImport):
             ledger,
             posted,
             set(self._accounts.missing),
+            self._restated,
             retries_declined=self._wanted.retry_declined,
         )
         await self._choose_copy(ledger, matches)
@@ -206,10 +211,14 @@ class TransferImport(TableImport):
 
     async def find_imported(self, ledger: LedgerClient) -> Imported:
         """Return the transfers that this command recorded. Raises CommandError."""
-        self._check_rights(await read_rights(ledger), ())
-        if self._wanted.again:
-            self._copy, _ = await last_copy(self.staging, partial(self._recorded, ledger))
-        imported = Imported(self._mark)
+        rights = await read_rights(ledger)
+        self._check_rights(rights, ())
+        for row in islice(self._rows(), 1):
+            await self._accounts.read(ledger, filter(rights.allows, row.accounts))
+        for staging in (self.staging, self._restated.staging) if self._wanted.again else ():
+            copy, _ = await last_copy(staging, partial(self._recorded, ledger))
+            self._copy = max(self._copy, copy)
+        imported = Imported(self._mark, self._restated, self._copy, self.staging.count)
         await imported.find_rows(ledger, lambda: self._rows(self._copy))
         day, source = min(self._days, default=None), self._wanted.opening_from
         if self._statement_of is not None and (source or self._table.periods):
@@ -236,9 +245,9 @@ class TransferImport(TableImport):
                 ExitCode.REFUSED,
             )
         if notes and not is_retried:
-            detail = f"the ledger declined {counted(len(notes), 'row')}"
+            detail = f"declined: {counted(len(notes), 'row')} of {self._report.file}"
             advice = "Remove the cause, and run the command again with `--retry-declined`."
-            raise CommandError(f"{self._report.file}: {detail}. {advice}", ExitCode.DECLINED)
+            raise CommandError(f"{detail}. {advice}", ExitCode.DECLINED)
 
     @cached_property
     def _recorder(self) -> TransferRecorder:
@@ -254,13 +263,25 @@ class TransferImport(TableImport):
     def _mark(self) -> str:
         return import_mark(self._rows(self._copy))
 
+    @cached_property
+    def _restated(self) -> Restated:
+        """The other reading, in the currency of the first row's accounts. Read them first."""
+        first = next(self._rows(), None)
+        currencies = map(self._accounts.currencies.get, first.accounts if first else ())
+        currency = next(filter(None, currencies), None)
+        return Restated(self._table, self._scratch, currency, self._fee_account)
+
     @property
     def _is_confirmed(self) -> bool:
         """Whether the rows connect two balances, neither of which was computed from the rows."""
         plan, history = self._plan, self._history
         if self._table.is_confirmed or not (plan and history and self._table.periods):
             return self._table.is_confirmed
-        return not plan.before and self._mark not in history.marks
+        if plan.before or self._mark in history.marks:
+            return False
+        if not (history.marks and self.matches.known):
+            return True
+        return import_mark(self._restated.rows(self._copy)) not in history.marks
 
     @property
     def _floor(self) -> str | None:
@@ -304,6 +325,7 @@ class TransferImport(TableImport):
                 staged.payload["id"] = identifier
         except (CellError, InvalidTransactionError) as error:
             return Fault(record.row, str(error))
+        self._metadata_keys |= row.metadata or {}
         if row.date:
             self._days.add(row.date)
             self._is_descending &= row.date <= (self._ends[1] or row.date)
@@ -369,7 +391,12 @@ class TransferImport(TableImport):
 
     def _roles(self) -> list[tuple[str, str]]:
         names = {"to": "account", "from": "counter-account"} if self._statement_of else {}
-        return [(names.get(role, role), column) for role, column in super()._roles()]
+        roles = {names.get(role, role): column for role, column in super()._roles()}
+        if self._metadata_keys:
+            keys = ", ".join(map(repr, self._metadata_keys))
+            advice = "" if "format" in roles else ", so list private columns in --ignore-columns"
+            roles["metadata"] = f"{keys}. Metadata cannot be erased{advice}"
+        return list(roles.items())
 
     def _check_rights(self, rights: Rights, rows: Iterable[Row]) -> None:
         if "read" not in rights.may or {"pay", "transfer"}.isdisjoint(rights.may):

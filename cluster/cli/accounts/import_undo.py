@@ -171,7 +171,7 @@ class _Undo:
             )
 
     def _refusal(self, cause: str, advice: str) -> CommandError:
-        detail = f"{self._report.file}: {cause}; nothing was reversed. {advice}"
+        detail = f"declined: {self._report.file}: {cause}; nothing was reversed. {advice}"
         return CommandError(detail, ExitCode.DECLINED)
 
 

@@ -157,10 +157,8 @@ def print_results(
         if isinstance(one, Exception):
             raise command_error(one)
     if declined := sum(getattr(one, "reason", None) is not None for one in results):
-        verb = "would be declined" if is_dry_run else "declined"
-        raise CommandError(
-            f"{declined} of {counted(len(results), 'operation')} {verb}", ExitCode.DECLINED
-        )
+        detail = f"declined: {declined} of {counted(len(results), 'operation')}"
+        raise CommandError(f"{detail} in a dry run" if is_dry_run else detail, ExitCode.DECLINED)
 
 
 def _row(result: AnyResult | LedgerClientError) -> tuple[str, str, str, str]:

@@ -157,7 +157,7 @@ def test_declined_rows_stay_known_until_they_are_retried(served, command, load, 
     load(lines, "--open-accounts --floor 0", ExitCode.DECLINED)
     command(f"account update {prefix}bank --floor none")
     with cheaply(served):
-        assert f"declined {ROWS} rows" in load(lines, "", ExitCode.DECLINED).stderr
+        assert f"declined: {ROWS} rows" in load(lines, "", ExitCode.DECLINED).stderr
     with cheaply(served):
         assert f"{ROWS} recorded" in load(lines, "--retry-declined").stdout
 

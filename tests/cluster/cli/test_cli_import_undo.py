@@ -357,7 +357,9 @@ def test_undo_reverses_what_remains_and_respects_freezes_and_locks(books, served
         assert "is frozen" in books.load(ROWS, UNDO, ExitCode.DECLINED).stderr
         ledger.update_account(bank, frozen=None)
         ledger.lock_period("2026-01-31")
-        assert "are locked" in books.load(ROWS, UNDO, ExitCode.DECLINED).stderr
+        error = books.load(ROWS, UNDO, ExitCode.DECLINED).stderr
+        assert error.startswith("declined: ")
+        assert "are locked" in error
         ledger.lock_period(None)
     assert f"balance of {bank}: 490.00 now, 0.00 EUR afterwards" in books.load(ROWS, UNDO).stdout
     assert {} == books.balances()

@@ -44,7 +44,7 @@ def test_a_dash_reads_standard_input(served, order):
 
 def test_a_batch_reports_each_failure(command, order):
     write, balance = order
-    assert "1 of 2 operations declined" in command(f"operations {write('100')}", 29).stderr
+    assert "declined: 1 of 2 operations\n" == command(f"operations {write('100')}", 29).stderr
     assert "failed" in command(f"operations {write('1')}", ExitCode.NOT_ALLOWED, "eve").stdout
     assert (
         "$.operations[1].transfer.amount"

@@ -4,7 +4,7 @@ import pytest
 
 from bitnexus.cluster.bookkeeping.imports.staging import normalized
 from bitnexus.cluster.errors import ExitCode
-from tests.cluster.bookkeeping.imports.bank_files import ENTRIES, ofx
+from tests.cluster.bookkeeping.imports.bank_files import ENTRIES, camt, camt_entry, ofx
 from tests.node.books_stage import served_books
 from tests.node.cli_stage import run
 from tests.node.nowhere import NOWHERE
@@ -52,6 +52,43 @@ def test_ignored_columns_are_not_recorded_and_keep_the_rows_known(served, comman
     command(f"import {file}")  # records the columns, as 0.12.0 did
     command(line, ExitCode.ALREADY_THERE)
     assert "1 reversed" in command(f"{line} --undo --yes").stdout
+
+
+def test_dry_run_names_the_columns_that_become_metadata(command, file):
+    header = "Date,Text,Amount,Currency,Payee,IBAN,Risk"
+    file.write_text(
+        f"{header}\n2026-03-02,Fee,-4.50,EUR,Ada,,low\n2026-03-03,Fee,-1.50,EUR,,DE02,\n"
+    )
+    line = f"import {file} {' '.join(ACCOUNTS)} --dry-run --ignore-columns"
+    shown = " ".join(command(f"{line} Risk").stdout.split())
+    assert "metadata: 'Payee', 'IBAN'. Metadata cannot be erased, so list private" in shown
+    assert "metadata:" not in command(f"{line} Payee,IBAN,Risk").stdout
+
+
+def test_dry_run_names_the_metadata_of_a_bank_format(command, file):
+    payer = "<NtryDtls><TxDtls><RltdPties><Dbtr><Nm>Ada</Nm></Dbtr></RltdPties></TxDtls></NtryDtls>"
+    entry = camt_entry("2026-03-02", "5.000", "A1", "Gift", more=payer)
+    file.write_text(camt([], closing="1005.000", more=entry))
+    output = command(f"import {file} {' '.join(ACCOUNTS)} --opening-from equity --dry-run").stdout
+    [line] = [line for line in output.splitlines() if line.startswith("metadata:")]
+    assert "'counterparty'" in line
+    assert "--ignore-columns" not in line  # A bank format does not accept this option.
+
+
+def test_dry_run_of_submit_shows_every_recorded_column(command, file):
+    file.write_text("Date,Amount,Currency,IBAN\n2026-03-02,-4.50,EUR,DE02\n")
+    line = f"submit --file {file} --user =ada --kind =bank --ignore-columns IBAN --dry-run"
+    assert '"IBAN":"DE02"' in command(line).stdout
+
+
+def test_help_describes_rest_for_a_recorded_file(command):
+    assert "no row is missing" in " ".join(command("import --help").stdout.replace("│", "").split())
+
+
+def test_declined_import_prints_the_prefix_of_its_exit_code(served, command, file):
+    _, ada, bob = served.open()
+    file.write_text(f"from,to,amount,currency,date\n{ada},{bob},999999.00,EUR,2026-03-02\n")
+    assert command(f"import {file}", ExitCode.DECLINED).stderr.startswith("declined: ")
 
 
 @pytest.mark.parametrize("days", [("13 03 2026", "4 3 2026"), ("2026 03 13", "2026 03 04 10:30")])
