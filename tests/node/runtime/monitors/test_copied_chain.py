@@ -86,6 +86,16 @@ async def test_an_empty_copy_confirms_nothing(tmp_path, copy, remedy):
     await write_session([config], **(copy if remedy == "delete the file" else {}))
 
 
+async def test_a_write_that_times_out_names_the_copied_chain(tmp_path, mount):
+    (config,) = cluster_folders(tmp_path, 1)
+    await write_session([config])
+    move(config)
+    async with Node(replace(config, **backups_in(mount))) as node:
+        await until(lambda: node.status().role == "leader")
+        with pytest.raises(RefusedError, match="PENDING: this node's chain file is a copy"):
+            await node.record_transaction(user_id="ada", kind="note", payload=1, timeout_s=0.1)
+
+
 async def test_the_other_voters_confirm_a_moved_member(tmp_path):
     configs = cluster_folders(tmp_path, 3)
     await write_session(configs)
