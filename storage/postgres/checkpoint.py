@@ -23,6 +23,7 @@ from psycopg import OperationalError, errors
 
 from bitnexus.consensus.block import ZERO_HASH, InvalidTransactionError, is_format_switch
 from bitnexus.consensus.decisions import has_decisions
+from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 from bitnexus.storage.postgres.connection import connect
 from bitnexus.storage.postgres.decision_rows import (
     DECISION_COLUMNS,
@@ -339,14 +340,17 @@ class CheckpointStore:
 
 
 async def prepare(
-    dsn: str, *, role: str | None, chain_format: int = 1, search_indexes: bool = False
+    dsn: str, *, role: str | None, chain_format: int | None = 1, search_indexes: bool = False
 ) -> int | None:
     """Create or migrate the tables on behalf of an unprivileged `role`, and grant it access.
 
+    If `chain_format` is None, new tables fit a new chain, and existing tables keep their format.
     Returns the schema version. Raises CheckpointSchemaError or psycopg.Error.
     """
     async with await _connect(dsn) as connection:
         async with connection.transaction():
+            if chain_format is None:
+                chain_format = 1 if await installed_version(connection) else MAX_CHAIN_FORMAT
             await migrate(connection, chain_format=chain_format)
             if search_indexes and not await has_accounts(connection):
                 raise CheckpointSchemaError(

@@ -44,15 +44,16 @@ def prepare(
         typer.Option(help="Grant this database role the append-only access that nodes need."),
     ] = None,
     chain_format: Annotated[
-        int,
+        int | None,
         typer.Option(
             min=1,
             max=MAX_CHAIN_FORMAT,
             help="The chain format to prepare for. Format 2 adds the tables for accounts, and "
             "format 3 adds columns. Format 4 uses the tables of format 3. Every node must support "
-            "the format.",
+            "the format. (default: the newest for new tables, and otherwise no change)",
+            show_default=False,
         ),
-    ] = 1,
+    ] = None,
     search_indexes: Annotated[
         bool,
         typer.Option(
