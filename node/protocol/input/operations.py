@@ -239,13 +239,7 @@ def transfer_operation(
     **details: Unpack[Details],
 ) -> bytes:
     """Build a transfer, or a hold if `hold_s` is set."""
-    if not (if_version is None or isinstance(if_version, Mapping)):
-        detail = f'must map accounts to versions, such as {{"ada": 7}}, not {if_version!r:.40}'
-        raise InvalidTransactionError("if_version", detail)
-    versions = [
-        (_typed("if_version", account, str), _typed("if_version", version, int))
-        for account, version in (if_version or {}).items()
-    ]
+    versions = () if if_version is None else _versions(if_version)
     postings, draw = ((), moved) if isinstance(moved, Draw) else (moved, None)
     options, valid_until = NO_OPTIONS, details.get("valid_until")
     if draw is not None or if_available is not None or valid_until is not None:
@@ -257,7 +251,7 @@ def transfer_operation(
     terms = TransferTerms(
         postings=postings,
         hold_s=_optional("hold_s", hold_s, int),
-        if_version=tuple(sorted(versions)),
+        if_version=versions,
         options=options,
         **_booking(details),
     )
@@ -376,8 +370,21 @@ def _signers(keys: object, threshold: int | None) -> Signers | None:
     return Signers(needed, tuple(sorted(raws)))
 
 
+def _versions(given: object) -> tuple[tuple[str, int], ...]:
+    if not isinstance(given, Mapping):
+        detail = f'must map accounts to versions, such as {{"ada": 7}}, not {given!r:.40}'
+        raise InvalidTransactionError("if_version", detail)
+    versions = [
+        (_typed("if_version", account, str), _typed("if_version", version, int))
+        for account, version in given.items()
+    ]
+    return tuple(sorted(versions))
+
+
 def _booking(details: Details) -> dict[str, Any]:
     """Return the terms that all transfers share. An empty text equals a missing text."""
+    if not details:
+        return {}
     if not Details.__optional_keys__.issuperset(details):
         unknown = details.keys() - Details.__optional_keys__
         raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
