@@ -23,13 +23,14 @@ if TYPE_CHECKING:
 
 
 _COLLECTIONS: Final[dict[type, str]] = {
-    terms.TransferTerms: "transfers",
-    terms.Record: "transactions",
-    terms.Condition: "transactions",
-    terms.Open: "accounts",
-    terms.LockPeriod: "period-locks",
+    terms.TransferTerms: LEDGER_PATH + "transfers",
+    terms.Record: LEDGER_PATH + "transactions",
+    terms.Condition: LEDGER_PATH + "transactions",
+    terms.Open: LEDGER_PATH + "accounts",
+    terms.LockPeriod: LEDGER_PATH + "period-locks",
 }
 _OF_ACCOUNT: Final = (terms.Open, terms.Update)
+_NO_PAYLOAD: Final = msgspec.Raw(msgspec.msgpack.encode(None))
 
 
 def operation_of(raw: bytes) -> terms.Operation:
@@ -48,47 +49,47 @@ def single_request(raw: bytes, source: IdSource) -> Request:
     body = msgspec.json.encode(_body(raw, operation, subjects[0], source))
     if isinstance(operation.terms, _OF_ACCOUNT):  # the result is the account
         subjects.append(operation.user_id)
-    method, path = _route_of(operation)
-    return Request(method, LEDGER_PATH + path, body, is_timed=True, subjects=subjects)
-
-
-def _route_of(operation: terms.Operation) -> tuple[str, str]:
-    if (collection := _COLLECTIONS.get(type(operation.terms))) is not None:
-        return "POST", collection
+    method, path = "POST", _COLLECTIONS.get(type(operation.terms))
     if isinstance(operation.terms, terms.Update):
-        return "PATCH", f"accounts/{path_segment(operation.user_id)}"
-    return "POST", f"transfers/{operation.user_id}/{operation.kind}"
+        method, path = "PATCH", f"{LEDGER_PATH}accounts/{path_segment(operation.user_id)}"
+    elif path is None:
+        path = f"{LEDGER_PATH}transfers/{operation.user_id}/{operation.kind}"
+    return Request(method, path, body, is_timed=True, subjects=subjects)
 
 
 def _body(raw: bytes, operation: terms.Operation, uuid: str, source: IdSource) -> dict[str, Any]:
     """Return the JSON object. A scoped token must send the key or the text of a derived id."""
-    wanted, payload = operation.terms, msgspec.msgpack.decode(operation.payload)
-    body: dict[str, Any] = {"id": source.text or uuid, "key": source.key}
-    if isinstance(wanted, terms.Movement):
-        body["date"], body["memo"], body["reference"] = wanted.date, wanted.memo, wanted.reference
-    body["metadata"] = payload
-    options = wanted.options
-    kept: dict[str, Any] = {}  # the fields for which None is a value
+    wanted = operation.terms
+    body: dict[str, Any] = {"id": source.text or uuid}
+    if source.key is not None:
+        body["key"] = source.key
+    if isinstance(wanted, terms.Movement) and (wanted.date or wanted.memo or wanted.reference):
+        body |= _given(date=wanted.date, memo=wanted.memo, reference=wanted.reference)
+    if operation.payload != _NO_PAYLOAD and not isinstance(wanted, terms.RecordTerms):
+        body["metadata"] = msgspec.msgpack.decode(operation.payload)
     if isinstance(wanted, terms.TransferTerms):
-        body |= _drawn(options.draw) if options.draw else {"postings": _lines(wanted.postings)}
-        body["hold_s"], body["if_version"] = wanted.hold_s, dict(wanted.if_version) or None
+        draw = wanted.options.draw
+        body |= {"postings": _lines(wanted.postings)} if draw is None else _drawn(draw)
+        if wanted.hold_s or wanted.if_version:
+            body |= _given(hold_s=wanted.hold_s, if_version=dict(wanted.if_version) or None)
     elif isinstance(wanted, terms.RecordTerms):
-        kept = {"user_id": operation.user_id, "kind": operation.kind, "payload": payload}
-        del body["metadata"]
+        payload = msgspec.msgpack.decode(operation.payload)
+        body |= {"user_id": operation.user_id, "kind": operation.kind, "payload": payload}
         if isinstance(wanted, terms.Condition):
-            kept["if_last"] = wanted.last and UUID(bytes=wanted.last)
+            body["if_last"] = wanted.last and UUID(bytes=wanted.last)
     elif isinstance(wanted, _OF_ACCOUNT):
         body |= _account_fields(operation.user_id, wanted)
     elif isinstance(wanted, terms.LockPeriod):
-        body |= {"through": wanted.through or "none", "reopen": source.reopen or None}
+        body |= _given(through=wanted.through or "none", reopen=source.reopen or None)
     else:
-        body |= {"amount": wanted.amount, "postings": _lines(options.postings) or None}
-        body |= {"final": None if options.final else False, "hold_s": options.hold_s}
-    if options != terms.NO_OPTIONS:
-        kept |= _conditions_and_controls(options)
+        options = wanted.options
+        body |= _given(amount=wanted.amount, postings=_lines(options.postings) or None)
+        body |= _given(final=None if options.final else False, hold_s=options.hold_s)
+    if wanted.options != terms.NO_OPTIONS:
+        body |= _conditions_and_controls(wanted.options)
     if operation.signatures:
-        kept["signatures"] = listed_signatures(raw)
-    return {name: value for name, value in body.items() if value is not None} | kept
+        body["signatures"] = listed_signatures(raw)
+    return body
 
 
 def _account_fields(account: str, wanted: terms.Open | terms.Update) -> dict[str, Any]:
@@ -102,7 +103,7 @@ def _account_fields(account: str, wanted: terms.Open | terms.Update) -> dict[str
     if wanted.signers is not None:
         fields["keys"] = [key.hex() for key in wanted.signers.keys]
         fields["threshold"] = wanted.signers.threshold or None
-    return fields
+    return _given(**fields)
 
 
 def request_of(raw: bytes, source: IdSource) -> tuple[str, dict[str, Any]]:
@@ -129,13 +130,13 @@ def member_of(draft: Draft) -> dict[str, dict[str, Any]]:
 def _conditions_and_controls(options: terms.Options) -> dict[str, Any]:
     """Return the fields that are set. "none" removes a ceiling or a freeze."""
     until_us = options.valid_until_us
-    fields = {
-        "if_available": {one.account: _bounds(one) for one in options.if_available} or UNSET,
-        "ceiling": "none" if options.ceiling is None else options.ceiling,
-        "frozen": "none" if options.frozen is None else options.frozen,
-        "valid_until": UNSET if until_us is None else time_text(until_us),
-    }
-    return {name: value for name, value in fields.items() if value is not UNSET}
+    ranges = {one.account: _given(min=one.min, max=one.max) for one in options.if_available}
+    return _given(
+        if_available=ranges or None,
+        ceiling=None if options.ceiling is UNSET else options.ceiling or "none",
+        frozen=None if options.frozen is UNSET else options.frozen or "none",
+        valid_until=None if until_us is None else time_text(until_us),
+    )
 
 
 def _drawn(draw: terms.Draw) -> dict[str, Any]:
@@ -143,13 +144,12 @@ def _drawn(draw: terms.Draw) -> dict[str, Any]:
     route = {"sources": list(draw.sources), "to": draw.target, "currency": draw.currency}
     if draw.up_to is not None and draw.up_to == draw.at_least:
         return route | {"amount": draw.up_to}
-    return route | {"up_to": draw.up_to or "all", "at_least": draw.at_least}
+    return route | _given(up_to=draw.up_to or "all", at_least=draw.at_least)
 
 
 def _lines(postings: tuple[terms.Posting, ...]) -> list[dict[str, str]]:
     return [{"account": p.account, "amount": p.amount, "currency": p.currency} for p in postings]
 
 
-def _bounds(available: terms.AvailableRange) -> dict[str, str]:
-    bounds = {"min": available.min, "max": available.max}
-    return {name: amount for name, amount in bounds.items() if amount is not None}
+def _given(**fields: object) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value is not None}

@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -45,9 +45,6 @@ if TYPE_CHECKING:
     from bitnexus.node.client.calls.session import Session
     from bitnexus.node.client.policy.failover import Call
     from bitnexus.node.protocol.input.operation_lists import Draft
-
-
-_Shape = TypeVar("_Shape", bound=msgspec.Struct)
 
 _TRANSFER: Final = msgspec.json.Decoder(Transfer)
 _SHARED_SHAPES: Final = (Transfer, Account)
@@ -92,28 +89,21 @@ class Writer:
         raws = await self.sign([draft.raw for draft in drafts], timeout_s)
         return [draft._replace(raw=raw) for draft, raw in zip(drafts, raws, strict=True)]
 
-    async def decide(
-        self, raw: bytes, source: IdSource, shape: type[_Shape], timeout_s: float | None
-    ) -> _Shape:
-        """Sign and record one operation."""
-        if self.signers:
-            (raw,) = await self.sign([raw], timeout_s)
-        write, call = Write(raw, source, shape), self._session.call(timeout_s)
-        if self._session.transport.shares_requests and shape in _SHARED_SHAPES:
-            result: _Shape = await self._operations.call(write, len(raw), call)
-        else:
-            result = await self._send_one(write, call)
-        return result
+    def decide(
+        self, raw: bytes, source: IdSource, shape: type[Any], timeout_s: float | None
+    ) -> Awaitable[Any]:
+        """Sign and record one operation, and return its result as a `shape`."""
+        send = self._sign_and_submit if self.signers else self._submit
+        return send(Write(raw, source, shape), timeout_s)
 
-    async def record(self, new: NewTransaction, timeout_s: float | None) -> Receipt:
+    def record(self, new: NewTransaction, timeout_s: float | None) -> Awaitable[Receipt]:
         """Record one record, which has its id."""
         raw, source = records.record_operation(new), IdSource(new.key or None)
         if new.if_last is not msgspec.UNSET or self.signers:
             # An operation would limit the size of a shared batch of records.
-            return await self.decide(raw, source, Receipt, timeout_s)
+            return self.decide(raw, source, Receipt, timeout_s)
         call = self._session.call(timeout_s)
-        receipt: Receipt = await self._records.call(Write(raw, source, Receipt), len(raw), call)
-        return receipt
+        return self._records.call(Write(raw, source, Receipt), len(raw), call)
 
     async def record_batch(
         self, news: list[NewTransaction], timeout_s: float | None = None
@@ -160,6 +150,16 @@ class Writer:
             results: list[Any] = await self._operations.call(drafts, _group_bytes(drafts), call)
             return results
         return await self._send_list(drafts, call, is_atomic=is_atomic, is_dry_run=is_dry_run)
+
+    async def _sign_and_submit(self, write: Write, timeout_s: float | None) -> object:
+        (write.raw,) = await self.sign([write.raw], timeout_s)
+        return await self._submit(write, timeout_s)
+
+    def _submit(self, write: Write, timeout_s: float | None) -> Awaitable[object]:
+        call = self._session.call(timeout_s)
+        if self._session.transport.shares_requests and write.shape in _SHARED_SHAPES:
+            return self._operations.call(write, len(write.raw), call)
+        return self._send_one(write, call)
 
     async def _transfers_body(
         self, news: Sequence[NewTransfer], timeout_s: float | None

@@ -16,7 +16,7 @@ from bitnexus.node.protocol.input.identifiers import IdSource, id_to_uuid, warn_
 from bitnexus.node.protocol.input.operations import UNCHANGED
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping, Sequence
+    from collections.abc import Awaitable, Collection, Iterable, Mapping, Sequence
     from contextlib import AbstractContextManager
 
     from bitnexus.node.protocol.input.account_requests import Line, NewPosting
@@ -310,9 +310,9 @@ class WriteMethods(ABC):
             raise
 
     @abstractmethod
-    async def _decide(
+    def _decide(
         self, raw: bytes, source: IdSource, shape: type[Result], timeout_s: float | None, /
-    ) -> Result:
+    ) -> Awaitable[Result]:
         """Sign and record one operation."""
 
     def _validating(self) -> AbstractContextManager[None]:
