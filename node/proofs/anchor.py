@@ -137,7 +137,8 @@ def decode_proof(raw: bytes | str, shape: type[_Shape]) -> _Shape:
         raise ProofError("$", f"the proof is larger than {MAX_PROOF_BYTES} bytes")
     try:
         proof = msgspec.json.decode(raw, type=shape)
-        load_unique(raw)
+        if msgspec.json.encode(proof) != raw.strip():  # Encoding writes each key once.
+            load_unique(raw)
     except (ValueError, RecursionError) as error:
         cause = _INCOMPLETE if is_truncated(raw) else error
         raise ProofError("$", f"malformed proof: {cause}") from None
