@@ -23,6 +23,8 @@ from bitnexus.node.protocol.outcomes import LedgerError, NodeReceipt
 from bitnexus.storage.errors import DamagedBlockError
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from bitnexus.consensus.accounts.results import Decision
     from bitnexus.node.books.account_views import Scope
     from bitnexus.node.protocol.account_types import DeclinedError
@@ -32,13 +34,18 @@ if TYPE_CHECKING:
 _NO_RECEIPT: Final = NodeReceipt(bytes(16), 0, 0, b"", 0)
 
 
-async def recorded_result(node: BooksNode, recorded: Recorded, scope: Scope) -> AnyResult:
-    """Return the result of a committed operation. Raises the errors of `AccountReader`."""
+async def recorded_result(
+    node: BooksNode, recorded: Recorded, scope: Scope, known: Sequence[Recorded] = ()
+) -> AnyResult:
+    """Return the result of a committed operation. Raises the errors of `AccountReader`.
+
+    `known` has the operation's original, if the caller has already read it.
+    """
     receipt, decision = recorded.receipt, recorded.decision
     error = None if decision.reason is None else await explain_decline(node, decision, scope)
     terms, fields = decision.operation.terms, _fields(decision, error)
     if isinstance(terms, Movement):
-        transfer = transfer_view(await node.books.with_original(recorded), scope)
+        transfer = transfer_view(await node.books.with_original(recorded, known), scope)
         if decision.reason is None:
             return transfer
         return DeclinedTransfer(**asdict(transfer), detail=fields["detail"])

@@ -56,6 +56,8 @@ class Stored(NamedTuple):
 
     decision: Decision
     size_bytes: int
+    status: ReceiptStatus | None
+    """The result of the lookup, or None for a hold that was in memory."""
 
 
 class WriteBudget:
@@ -65,6 +67,8 @@ class WriteBudget:
         """`field` is the name of the list in an error."""
         self.step_left_bytes = _STEP_BYTES
         """The caller must `pause` when this is negative."""
+        self.looked_up: dict[bytes, ReceiptStatus] = {}
+        """The charged originals, so that the response needs no second lookup."""
         self._node = node
         self._field = field
         self._timeout_s = timeout_s
@@ -111,10 +115,14 @@ class WriteBudget:
     async def read(self, operation_id: bytes) -> Stored | None:
         """Return an applied decision. This takes a share of the step, but is not charged."""
         if self._last_read is None or self._last_read.decision.operation.id != operation_id:
-            node = self._node
-            raw = node.hold_at_hand(operation_id) or (await node.lookup(operation_id)).decision
+            status = None
+            if (raw := self._node.hold_at_hand(operation_id)) is None:
+                status = await self._node.lookup(operation_id)
+                raw = status.decision
             self.step_left_bytes -= _LOOKUP_BYTES + len(raw or b"")
-            self._last_read = None if raw is None else Stored(decode_decision(raw), len(raw))
+            self._last_read = (
+                None if raw is None else Stored(decode_decision(raw), len(raw), status)
+            )
         return self._last_read
 
     async def _original_bytes(self, original: bytes) -> int:
@@ -125,7 +133,9 @@ class WriteBudget:
             stored = await self.read(original)
         if stored is None:
             return self._listed.get(original, 0)
-        decision, size_bytes = stored
+        decision, size_bytes, status = stored
+        if status is not None:
+            self.looked_up[original] = status
         size_bytes += ACCOUNT_BYTES * parties_of(decision.operation).count
         if decision.reason is None and isinstance(terms := decision.operation.terms, FollowUp):
             size_bytes += await self._original_bytes(terms.original)  # the hold of a capture

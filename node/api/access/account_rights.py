@@ -93,6 +93,8 @@ class Authorizer:
         self._format = node.chain_format
         self._is_list = field is not None
         self._budget = WriteBudget(node, field or "", timeout_s)
+        self.looked_up = self._budget.looked_up
+        """The originals that the checks have read, by id."""
         self._has_paid = False
 
     @property

@@ -10,6 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
+from bitnexus.consensus.accounts.operations import FollowUp
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.api.access.account_rights import Authorizer
@@ -124,7 +125,7 @@ class WriteCall:
         return results
 
     async def render(
-        self, members: _Members, outcomes: _Outcomes, view: _View = recorded_result
+        self, members: _Members, outcomes: _Outcomes, view: _View | None = None
     ) -> Results:
         """Return the JSON of each outcome. `view` builds a result that the C library does not."""
         node, scope, step_bytes = self._api.node, self._scope, 0
@@ -146,11 +147,21 @@ class WriteCall:
                     if step_bytes > _STEP_BYTES:
                         step_bytes = 0
                         await asyncio.sleep(0)
-                    read = partial(view, node, Recorded.of(one), scope)
+                    read = partial(view or self._result, node, Recorded.of(one), scope)
                     text = encode_exact(await read_after(one, read))
                     step_bytes += len(text) + sizes[len(results)]
                     results.append(text)
         return results
+
+    async def _result(self, node: Node, recorded: Recorded, scope: Scope) -> object:
+        """Return `recorded_result`, with the original that the authorizer has read."""
+        terms, known = recorded.decision.operation.terms, []
+        status = (
+            self._authorizer.looked_up.get(terms.original) if isinstance(terms, FollowUp) else None
+        )
+        if status and status.receipt and status.decision:
+            known.append(Recorded.decode(status.receipt, status.decision))
+        return await recorded_result(node, recorded, scope, known)
 
     async def _problem(self, refusal: Refusal, members: _Members) -> Problem:
         return refusal_problem(await self._conflicts.explain(refusal, members))

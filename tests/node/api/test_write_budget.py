@@ -1,9 +1,12 @@
 """A list of operations is limited by the bytes that it reads, stores and returns."""
 
+from uuid import UUID
+
 import pytest
 import pytest_asyncio
 
 from bitnexus import InvalidTransactionError, NewTransfer
+from bitnexus.node.books.queries import QueryService
 from bitnexus.node.runtime import write_budget
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import pay, send_operations, served_books, statuses
@@ -103,6 +106,19 @@ async def test_every_entry_point_has_the_budget(books, monkeypatch):
         with pytest.raises(InvalidTransactionError, match="Split the list"):
             async with listed:
                 listed.void("ada-wide")
+
+
+async def test_the_response_reuses_the_original_that_the_budget_has_read(books, monkeypatch):
+    paid = await books.node.transfer(*NAMES[:2], "1", "EUR", memo="Rent", reference="R-1")
+    looked_up, places = [], QueryService.places
+    monkeypatch.setattr(
+        QueryService, "places", lambda self, ids: looked_up.extend(ids) or places(self, ids)
+    )
+    response = await send_operations(books, {"reverse": {"original": paid.id}})
+    [reversal] = response.json()["results"]
+    assert "Rent" == reversal["memo"]
+    assert "R-1" == reversal["reference"]
+    assert 1 == looked_up.count(UUID(paid.id).bytes)
 
 
 async def test_the_largest_batch_of_ordinary_captures_fits(books):
