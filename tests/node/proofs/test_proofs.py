@@ -424,6 +424,16 @@ async def test_transaction_of_block_0_can_be_proved():
     assert refusal_of(proof).startswith("block.signature: block 0 must not have a signature")
 
 
+@pytest.mark.asyncio
+async def test_duplicate_key_in_a_proof_as_a_node_encodes_it_is_refused():
+    node = await make_node()
+    genesis = node.blocks[0]
+    receipt = NodeReceipt(genesis.transactions[0][3:19], 0, 0, genesis.hash, genesis.timestamp_us)
+    raw = msgspec.json.encode(await node.proving.transaction(receipt, 6))
+    with pytest.raises(ProofError, match="duplicate key 'index'"):
+        verify_proof(raw.replace(b'"index":0', b'"index":1,"index":0'))
+
+
 @pytest.mark.parametrize("raw", [b"", b"{}", b"[]", b"\xff", b"[" * 100_000, b'{"format":1}'])
 def test_malformed_proof_is_refused(raw):
     with pytest.raises(ProofError, match=r"\$: malformed proof"):
