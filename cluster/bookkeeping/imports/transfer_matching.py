@@ -160,7 +160,8 @@ class TransferMatcher:
             ledger, (row for row in rows if row.line not in matches.known)
         )
         known = {*matches.known, *(line for line in attempts if attempts[line].is_in_effect)}
-        if posted.resembles_any(row for row in self._rows() if row.line not in known):
+        unknown = (row for row in self._rows() if row.line not in known)
+        if posted.has_unreadable_accounts or posted.resembles_any(unknown):
             for line, attempt in (await restated.attempts(ledger, self._rows(), known)).items():
                 merge_attempt(attempts, line, attempt)
         is_kept = self._keeps_ids

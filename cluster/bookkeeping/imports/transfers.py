@@ -295,6 +295,8 @@ class PostedEntries:
             since, until = _shifted(since, -margin), _shifted(until, margin)
         self._since, self._until = since, until
         self._has_unique_references = has_unique_references
+        self.has_unreadable_accounts = False
+        """True if the token cannot read the entries of some rows."""
         self._added: set[tuple[str, str]] = set()
         self._partial: set[str] = set()
         """The payees that have only their entries with the file's payers."""

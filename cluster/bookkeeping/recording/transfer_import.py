@@ -484,6 +484,10 @@ class TransferImport(TableImport):
             is_statement=self._statement_of is not None,
             has_unique_references=self._table.has_unique_references,
         )
+        if rights.users:
+            posted.has_unreadable_accounts = not all(
+                rights.allows(row.account) for row in self._rows()
+            )
         used = {name for name, account in self._accounts.existing.items() if account.version > 1}
         pairs = {(row.other, row.account) for row in self._rows()} if used else set()
         payers = {payer for payer, _ in pairs}

@@ -136,3 +136,16 @@ def test_former_reading_is_recognized(first, second, books):
     books.file.write_text("Date,Amount\n13 03 2026,-1.50\n14 03 2026,-2.50\n")
     books.load(f"{first} --date none")  # the only reading that 0.12.0 accepted
     assert "2 known rows" in books.load(second, ExitCode.ALREADY_THERE).stderr
+
+
+@both_orders
+def test_list_is_known_although_the_token_cannot_read_its_payee(
+    first, second, served, command, tmp_path
+):
+    _, ada, shop = served.open()
+    file = tmp_path / "payouts.csv"
+    file.write_text(f"from,to,amount,date\n{ada},{shop},10.00,2024-01-05\n")
+    command(f"import {file} {first}", token="ada-read-pay")
+    command(f"import {file} {second}", ExitCode.ALREADY_THERE, token="ada-read-pay")
+    with served.ledger() as ledger:
+        assert 10 == ledger.account(shop).balance
