@@ -42,8 +42,9 @@ _LINE_END: Final = re.compile(rb"\n")
 _HEAD_END: Final = re.compile(rb"\n\r?\n")
 """A line may end without CR (RFC 9112 §2.2), as in a hand-written webhook receiver."""
 _CHUNK_SIZE: Final = re.compile(r"\s*([0-9a-fA-F]{1,15})\s*(?:;|$)")
-_LENGTH: Final = re.compile(r"[0-9]{1,18}")
-_STATUS: Final = re.compile(r"HTTP/1\.([0-9]) ([0-9]{3})")
+_LENGTH: Final = re.compile(r"([0-9]{1,18})(?:\s*,\s*\1)*")
+"""A proxy may join equal lengths (RFC 9110 §8.6)."""
+_STATUS: Final = re.compile(r"HTTP/([1-9]\.[0-9]) ([0-9]{3})(?!\S)")
 
 
 class Stream(Protocol):
@@ -255,12 +256,12 @@ def _parse_head(text: str) -> _Head:
         if name != "x-request-id" or name not in headers:  # the node's id precedes a proxy's id
             headers[name] = value.strip()
     options = headers.get("connection", "").lower()
-    may_stay = "close" not in options and (found[1] != "0" or "keep-alive" in options)
+    may_stay = "close" not in options and (found[1] != "1.0" or "keep-alive" in options)
     has_body = status >= _OK and status not in _NO_BODY
     if not has_body or "chunked" in headers.get("transfer-encoding", "").lower():
         return _Head(status, headers, 0, is_chunked=has_body, may_stay=may_stay)
     if (length := headers.get("content-length")) is None:
         return _Head(status, headers, inf, is_chunked=False, may_stay=False)
-    if not _LENGTH.fullmatch(length):
+    if not (found := _LENGTH.fullmatch(length)):
         raise ReadError("the response has an invalid Content-Length")
-    return _Head(status, headers, int(length), is_chunked=False, may_stay=may_stay)
+    return _Head(status, headers, int(found[1]), is_chunked=False, may_stay=may_stay)

@@ -156,9 +156,11 @@ async def test_unusual_response_leaves_the_next_request_intact(response):
     [
         ("200 OK\r\n", "msg_1", "closed before the response was complete"),
         ("200 OK\r\na: " + "x" * 110_000, "msg_1", "header of more than"),
+        ("2000 x\r\n\r\n", "msg_1", "not HTTP/1.1"),
+        ("200 OK\r\ncontent-length: 2, 20\r\n\r\nok", "msg_1", "invalid Content-Length"),
         (OK, "msg_1\r\nhost: other", "control character"),
     ],
-    ids=["incomplete", "large", "line break in the id"],
+    ids=["incomplete", "large", "long status", "different lengths", "line break in the id"],
 )
 async def test_invalid_head_is_no_response(response, message_id, cause):
     headers = signed_headers(Webhook(message_id, b"{}"), parse_secrets(SECRET), int(time.time()))

@@ -39,6 +39,8 @@ async def serving(*answers, is_closing=False):
     [
         (b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}", b"{}"),
         (b"HTTP/1.1 200\r\nContent-Length:2\r\n\r\n{}", b"{}"),
+        (b"HTTP/1.1 200 OK\r\ncontent-length: 2, 2\r\n\r\n{}", b"{}"),
+        (b"HTTP/2.0 200 OK\r\ncontent-length: 2\r\n\r\n{}", b"{}"),
         (
             (
                 b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n"
