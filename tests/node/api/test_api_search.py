@@ -269,6 +269,8 @@ def test_a_python_value_finds_the_metadata_that_it_was_written_as(ledger, value)
         ({"metadata": "invoice=1"}, UsageError, "must be a dict"),
         ({"metadata": {"a": "b" * 5000}}, RejectedError, "at most 4096 bytes"),
         ({"amount": "1"}, TypeError, "'amount'. The filters are metadata, min_amount"),
+        ({"limit": 1}, TypeError, "'limit'. The filters are"),
+        ({"after": "1.0"}, TypeError, "'after'. The filters are"),
     ],
 )
 def test_an_invalid_filter_is_an_error(filters, error, message):
