@@ -109,7 +109,7 @@ def configured_pin(cluster_id: HashLike | None, incarnation: HashLike | None) ->
     named = environment.pinned_cluster_id()
     pinned = _given_hash("cluster_id", cluster_id) or _given_hash(CLUSTER_ID_VARIABLE, named)
     fixed = _given_hash("incarnation", incarnation)
-    if fixed is None and (named is None or named.lower() == pinned):
+    if fixed is None and (cluster_id is None or named is None or named.lower() == pinned):
         fixed = _given_hash(INCARNATION_VARIABLE, environment.variable(INCARNATION_VARIABLE))
     return ClusterPin(pinned, fixed)
 
