@@ -78,19 +78,20 @@ class Imported:
     """How many rows were recorded from another file or with other options."""
     is_unmarked: bool = False
     """Whether version 0.3 recorded the rows, so that an overlapping file may have done so."""
+    is_duplicated: bool = False
+    """Whether version 0.12 recorded a row under both keys. Each reading is then its own import."""
 
     async def find_rows(self, ledger: LedgerClient, rows: Callable[[], Iterator[Row]]) -> None:
         """Look up the transfer of each row."""
         attempts = await latest_attempts(ledger, rows())
         await add_kept_attempts(ledger, rows(), attempts, is_kept=False)
-        posted = {line for line in attempts if attempts[line].transfer.status == "posted"}
-        if len(posted) < self.row_count:
-            for line, other in (
-                await self.restated.attempts(ledger, rows(), posted, self.copy)
-            ).items():
-                # Version 0.12 could record a row under both keys. These are two imports.
-                if line not in attempts or not attempts[line].overlaps(other):
-                    merge_attempt(attempts, line, other)
+        posted = (one.transfer for one in attempts.values() if one.transfer.status == "posted")
+        if sum(mark_of(transfer) == self.mark for transfer in posted) < self.row_count:
+            others = await self.restated.attempts(ledger, rows(), (), self.copy)
+            both = attempts.keys() & others.keys()
+            self.is_duplicated = any(attempts[line].overlaps(others[line]) for line in both)
+            for line in () if self.is_duplicated else others:
+                merge_attempt(attempts, line, others[line])
         marks = {mark_of(one.transfer) for one in attempts.values()}
         self.is_unmarked = None in marks and not any(map(self._is_own, marks))
         for row in (row for row in rows() if row.line in attempts):
@@ -152,7 +153,9 @@ class Imported:
         return mark is None if self.is_unmarked else self._is_own(mark)
 
     def _is_own(self, mark: str | None) -> bool:
-        return mark is not None and (mark == self.mark or mark == self._restated_mark)  # noqa: PLR1714 - computed on demand
+        if mark == self.mark:
+            return True
+        return mark is not None and not self.is_duplicated and mark == self._restated_mark
 
     @cached_property
     def _restated_mark(self) -> str:

@@ -126,6 +126,23 @@ def test_undo_keeps_a_second_import_that_an_earlier_release_allowed(undone, book
         assert -9 == books.balance
 
 
+@both_orders
+@pytest.mark.parametrize("rent", ["-8.00", "-8.00 €"], ids=["declined", "shared key"])
+def test_undo_of_a_partial_second_import_keeps_the_first(rent, first, second, books, monkeypatch):
+    books.file.write_text(
+        f"Date,Text,Amount\n2026-09-14,Fee,-1.00\n2026-09-15,Rent,{rent}\n", encoding="utf-8"
+    )
+    books.ledger.update_account(books.name, floor=-10)
+    books.load(first)
+    with monkeypatch.context() as patch:
+        patch.setattr("bitnexus.cluster.bookkeeping.imports.tables.Table.restated", lambda *_: None)
+        books.load(f"{second} --similar record", 0 if "€" in rent else ExitCode.DECLINED)
+    assert -10 == books.balance
+    for _ in range(2):
+        books.load(f"{second} --undo --yes")
+        assert -9 == books.balance
+
+
 def test_undo_with_another_currency_reverses_nothing(books):
     books.load("")
     books.load("--currency =USD --undo --yes", ExitCode.NOT_FOUND)
