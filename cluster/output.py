@@ -10,7 +10,6 @@ import re
 import shutil
 import sys
 from contextlib import contextmanager
-from itertools import starmap
 from typing import TYPE_CHECKING, Final
 from unicodedata import combining, east_asian_width
 
@@ -189,7 +188,7 @@ class TextTable:
             yield self.lines(waiting)
 
     def _line(self, row: Sequence[str]) -> str:
-        line = _GAP.join(starmap(_aligned, zip(row, self._widths, self._is_right, strict=True)))
+        line = _GAP.join(map(_aligned, row, self._widths, self._is_right, strict=True))
         return cut(line.rstrip(" "), self._limit)
 
 

@@ -54,17 +54,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
-def pytest_configure(config: pytest.Config) -> None:
-    """Ignore the socket that `ssl` leaks if a killed node resets it before the handshake.
-
-    See https://github.com/python/cpython/issues/113280. The pattern does not match a connected
-    socket, whose description ends with `raddr`.
-    """
-    if sys.version_info < (3, 13):
-        unconnected = r"unclosed <ssl\.SSLSocket .*laddr=\([^)]*\)>"
-        config.addinivalue_line("filterwarnings", f"ignore:{unconnected}:ResourceWarning")
-
-
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Give each test the marker of its suite."""
     item.add_marker(suite_of(item.nodeid.partition("::")[0]))

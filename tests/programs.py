@@ -31,7 +31,6 @@ PACKAGES = {
     "setpriv": "util-linux",
     "soffice": "libreoffice-calc",
     "systemd-analyze": "systemd",
-    "uwsgi_python3": "uwsgi-core and uwsgi-plugin-python3",
     "weed": "seaweedfs (conda-forge)",
 }
 """The packages whose names differ from their programs. They are Debian's unless marked."""

@@ -184,8 +184,6 @@ def test_every_imported_library_is_a_requirement() -> None:
                 continue  # an example's test imports the package next to it
             if source.layer == "docs" and f"/{top}/" in source.path and top not in known:
                 continue  # an example imports its own package
-            if top in {"backports", "compression"}:  # zstd is in the standard library since 3.14
-                continue
             if not allowed.intersection(map(canonicalize_name, known.get(top, []))):
                 breaches.append(source.at(each.line, f"{top} is not among the requirements"))
     expect_none(breaches)

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-OLDEST_PYTHON: Final = "3.11"
+OLDEST_PYTHON: Final = "3.15"
 RUNTIME: Final = "requirements.lock"
 
 RECIPES: Final[dict[str, tuple[str, ...]]] = {

@@ -56,7 +56,7 @@ def describe_commit() -> str:
         found = subprocess.run(
             (*command, "--exclude=*"), capture_output=True, text=True, check=True
         )
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return UNKNOWN
     return found.stdout.strip()
 

@@ -260,8 +260,8 @@ async def dump_served(context: FaultContext, *, timeout_s: float) -> dict[str, s
 
 
 async def _until(
-    last: int, blocks: AsyncGenerator[_BlockT, None], timeout_s: float
-) -> AsyncGenerator[_BlockT, None]:
+    last: int, blocks: AsyncGenerator[_BlockT], timeout_s: float
+) -> AsyncGenerator[_BlockT]:
     """Yield blocks up to index `last`. Raise TimeoutError if one takes longer than `timeout_s`.
 
     The total time is unlimited, because other clients may have written many large blocks.

@@ -231,17 +231,12 @@ async def wait_for_event(event: asyncio.Event, seconds: float) -> bool:
 
 
 async def ends_within(wait: Coroutine[None, None, object], timeout_s: float | None) -> bool:
-    """Run a wait that cannot fail for up to `timeout_s`, and return whether it has ended.
-
-    This also works in the cleanup of a cancelled task, in which `asyncio.timeout` of Python 3.11.2
-    raises CancelledError.
-    """
-    task = asyncio.create_task(wait)
+    """Run a wait that cannot fail for up to `timeout_s`, and return whether it has ended."""
     try:
-        await asyncio.wait({task}, timeout=timeout_s)
-        return task.done()
-    finally:
-        task.cancel()
+        await asyncio.wait_for(wait, timeout_s)
+    except TimeoutError:
+        return False
+    return True
 
 
 def describe_exit(code: int) -> str:

@@ -57,7 +57,7 @@ def inherited_settings(
 
 def _changed(running: dict[str, Any]) -> dict[str, Any]:
     """Return the `INHERITED` settings that differ from their defaults."""
-    defaults = {
+    defaults: dict[str, object] = {
         one.name: [] if one.default == () else one.default
         for one in msgspec.structs.fields(NodeConfig)
     }

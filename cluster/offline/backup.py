@@ -114,7 +114,7 @@ def committed_index(chain: ChainStore, data_dir: Path) -> int:
     known = chain.hard_state.commit_index
     try:
         index = open_index(data_dir, cluster_id=chain.cluster_id)
-    except (StoreMissingError, IndexUnusableError):
+    except StoreMissingError, IndexUnusableError:
         return known  # the index is derived data, and the node will rebuild it
     with closing(index):
         applied, applied_hash = index.applied_index, index.applied_hash

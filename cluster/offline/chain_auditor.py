@@ -251,7 +251,7 @@ def _check_readable(block: Block) -> None:
                 update_holds({}, decision.status_change)
         except InvalidTransactionError as error:
             raise InvalidBlockError(Rule.DECISION, f"transaction {position}: {error}") from None
-        except (ArithmeticError, struct.error):
+        except ArithmeticError, struct.error:
             detail = f"transaction {position}: the hold has an invalid amount or deadline"
             raise InvalidBlockError(Rule.DECISION, detail) from None
 

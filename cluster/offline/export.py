@@ -254,7 +254,7 @@ class _ExportRun:
                     allows_duplicates=True,
                 )
                 chain = proved.chain
-        except (ValueError, ExportFaultError, ExportProofError):
+        except ValueError, ExportFaultError, ExportProofError:
             return
         if not chain.last.hash == self._source.block(mark.through).hash == bytes.fromhex(mark.hash):
             return

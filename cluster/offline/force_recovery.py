@@ -223,5 +223,5 @@ def _responds_over(scheme: str, address: str, cluster_id: str) -> bool:
         if response.status == HTTPStatus.UNAUTHORIZED:
             return cluster_id in response.challenge
         return msgspec.json.decode(response.body, type=Cluster).cluster_id == cluster_id
-    except (OSError, msgspec.MsgspecError):
+    except OSError, msgspec.MsgspecError:
         return False

@@ -103,7 +103,7 @@ def loss_in_postgres(dsn: str, tail: Tail) -> Span | None:
 
     try:
         return asyncio.run(count())
-    except (psycopg.Error, StorageError, TimeoutError):
+    except psycopg.Error, StorageError, TimeoutError:
         return None
 
 

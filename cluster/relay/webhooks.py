@@ -173,5 +173,5 @@ def _retry_after_s(header: str) -> float:
         date = parsedate_to_datetime(header)
         date = date.replace(tzinfo=date.tzinfo or UTC)  # the asctime form has no time zone
         return min(date.timestamp() - time.time(), MAX_RETRY_AFTER_S)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0

@@ -72,7 +72,7 @@ def main(data_dir: Path, reserve_bytes: int, filter_bytes: int, pace: ScrubPace 
     index_dir = data_dir / INDEX_DIRECTORY
     try:
         _serve(data_dir / CHAIN_DIRECTORY, index_dir, reserve_bytes, filter_bytes, pace)
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         return 0  # the node has closed the connection, or has exited
     except StorageError as error:
         _print_error(str(error))

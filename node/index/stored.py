@@ -32,5 +32,5 @@ def read_secret(data_dir: Path) -> bytes | None:
         has_config = (data_dir / NODE_FILE).exists()
         file = load_config(data_dir).identity_file if has_config else data_dir / IDENTITY_FILE
         return load_identity(file).index_secret
-    except (ConfigError, IdentityError):
+    except ConfigError, IdentityError:
         return None

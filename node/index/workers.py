@@ -66,7 +66,7 @@ class Workers:
             calls.write(call)
             calls.flush()
             return pickle.load(results)  # noqa: S301 - written by this process's own child
-        except (OSError, EOFError, pickle.UnpicklingError):
+        except OSError, EOFError, pickle.UnpicklingError:
             self._stop(thread)
             return None
 

@@ -73,6 +73,6 @@ def decode_signing(raw: bytes) -> SignRequest | SignReply | SignedChanges | None
         return None
     try:
         message: SignRequest | SignReply | SignedChanges = _decoder.decode(raw)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
     return message

@@ -191,7 +191,7 @@ def from_base64(text: str) -> bytes | None:
     """Decode canonical base64. Return None for any other text."""
     try:
         raw = b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return None
     return raw if b64encode(raw).decode() == text else None
 

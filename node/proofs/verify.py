@@ -180,7 +180,7 @@ def format_of(raw: bytes | str) -> str | None:
     for text in (start, *start.splitlines()[:1]):
         try:
             return msgspec.json.decode(text, type=_Labelled).format
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             continue
     return None
 

@@ -111,7 +111,7 @@ class ChainReads:
     def _read_again(self, index: int) -> Block | None:
         try:
             return self._chain.stored_block(index)
-        except (DamagedBlockError, BlockNotFoundError):
+        except DamagedBlockError, BlockNotFoundError:
             return None
 
     def _on_read_again(

@@ -159,7 +159,7 @@ class Checkpointer:
             else:
                 try:
                     await self._copy_all(store)
-                except (CheckpointLockedError, CheckpointMovedError):
+                except CheckpointLockedError, CheckpointMovedError:
                     if pid := await writer.terminate_if_frozen(self._now()):
                         _log.warning("checkpoint_writer_terminated", backend_pid=pid)
                     await self._stand_by(store)

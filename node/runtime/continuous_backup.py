@@ -243,7 +243,6 @@ class ContinuousBackup:
             return f"cannot start the backup process: {error}"
         async with aclosing(child):
             try:
-                # In Python 3.11, `wait_for` loses a cancellation that coincides with a result.
                 async with asyncio.timeout(STALL_S) as stall:
                     while report := await child.receive():
                         self._note_report(report)

@@ -26,7 +26,7 @@ def protect_test_clients() -> AbstractContextManager[object]:
     try:
         portal = import_module("anyio.from_thread").BlockingPortal
         call = portal._call_func  # noqa: SLF001 - see above
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return nullcontext()
 
     async def call_and_survive(*args: object, **kwargs: object) -> None:
@@ -47,5 +47,4 @@ def release_variables(error: BaseException) -> None:
         if gc.is_tracked(frame):  # it has ended; `clear` would close a suspended coroutine
             with suppress(RuntimeError):
                 frame.clear()
-                _ = frame.f_locals  # before Python 3.13, this empties the copy of `locals()`
     gc.collect()

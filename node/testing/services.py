@@ -127,7 +127,7 @@ class _Suspension:
     def __init__(self, suspend: Callable[[], Awaitable[None]] | None) -> None:
         self._suspend = suspend
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         if self._suspend is not None:
             yield from self._suspend().__await__()
 

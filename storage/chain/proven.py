@@ -212,5 +212,5 @@ class HeaderProofs:
         """Return the header stored at `index`, or None if it is missing or corrupt."""
         try:
             return verified_header(index, self._read_header(txn, index))
-        except (BlockNotFoundError, DamagedBlockError):
+        except BlockNotFoundError, DamagedBlockError:
             return None

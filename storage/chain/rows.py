@@ -152,7 +152,7 @@ def matches_header(body: bytes, header: Header) -> bool:
             and _ENCODER.encode(transactions) == body
             and root_of_block(transactions) == header.transactions_root
         )
-    except (msgspec.MsgspecError, InvalidTransactionError):
+    except msgspec.MsgspecError, InvalidTransactionError:
         return False
 
 

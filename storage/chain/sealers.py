@@ -32,7 +32,7 @@ def check_signed(block: Block | StoredHeader) -> None:
         return
     try:
         VerifyKey(sealer).verify(block.hash, block.signature)
-    except (BadSignatureError, ValueError):
+    except BadSignatureError, ValueError:
         raise DamagedBlockError(index, f"it is not signed by its sealer {sealer.hex()}") from None
 
 

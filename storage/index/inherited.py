@@ -49,7 +49,7 @@ def load_inheritance(index_dir: Path, own_secret: bytes) -> Inheritance | None:
     try:
         raw = bytes.fromhex(inheritance_file(index_dir, own_secret).read_text("ascii"))
         return msgspec.json.decode(_box(own_secret).decrypt(raw), type=Inheritance)
-    except (FileNotFoundError, NotADirectoryError, ValueError, CryptoError):
+    except FileNotFoundError, NotADirectoryError, ValueError, CryptoError:
         return None
     except OSError as error:
         raise StorageFailedError(index_dir, error) from error

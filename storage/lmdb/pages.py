@@ -336,7 +336,7 @@ def locate_large_value(file: int, page_bytes: int, *path: bytes) -> int | None:
             (root,) = _ROOT.unpack_from(_search(file, page_bytes, root, name).value)
         item = _search(file, page_bytes, root, path[-1])
         first: int = _NUMBER.unpack(item.value)[0]
-    except (LookupError, OverflowError, struct.error):
+    except LookupError, OverflowError, struct.error:
         return None
     return first * page_bytes + _PAGE.size if item.is_large else None
 

@@ -272,7 +272,7 @@ def changed_decisions(block: Block, stored: Sequence[Row]) -> Difference | None:
         expected = [
             row for row in _rows_of(block) if row.place.table and row.place.position >= plain
         ]
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         return None
     differences = (_row_difference(*pair) for pair in zip_longest(expected, stored))
     return next(filter(None, differences), None)
@@ -429,7 +429,7 @@ def _is_same_payload(payload: msgspec.Raw, text: str) -> bool:
         if payload_json(payload) == _JSON_ENCODER.encode(_JSON_DECODER.decode(text)):
             return True
         found: object = json.loads(text, parse_float=Decimal)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return False  # not a valid payload, so the row was tampered with
     return _is_same(_PAYLOAD_DECODER.decode(payload), found)
 

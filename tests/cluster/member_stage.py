@@ -54,7 +54,7 @@ class Load:
                         transaction_id=wanted,
                         timeout_s=2.0,
                     )
-                except (RefusedError, NodeFailedError):
+                except RefusedError, NodeFailedError:
                     await asyncio.sleep(0)  # a node that has stopped refuses at once
                     continue
                 self.receipts[wanted.bytes] = receipt

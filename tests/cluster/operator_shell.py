@@ -20,7 +20,10 @@ ADDRESSES = ("10.77.0.1", "10.77.0.2", "10.77.0.3")
 ENTER = """
 disk=$1
 for place in etc usr/local/bin var/lib; do mount --bind "$disk/$place" "/$place" || exit; done
-mount --bind "$disk/../../opt" /opt || exit
+case {python} in /opt/*) # the interpreter must stay visible
+    mkdir -p "$disk/../..{python}" && mount --bind {python} "$disk/../..{python}" || exit
+esac
+mount --rbind "$disk/../../opt" /opt || exit
 cd "$disk/root" || exit
 shift
 exec env -i HOME="$disk/root" PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin "$@"
@@ -89,7 +92,7 @@ class Machines:
         for name, environment in installed.items():
             (base / "opt" / name).symlink_to(environment)
         self.program = f"/opt/{next(iter(installed))}/bin/bitnexus"
-        (base / "enter").write_text(ENTER)
+        (base / "enter").write_text(ENTER.replace("{python}", sys.base_prefix))
         for name, text in (("ssh", SSH), ("scp", SCP)):
             write_program(base / "bin" / name, text.replace("{base}", str(base)))
         for name in NAMES:

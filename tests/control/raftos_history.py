@@ -33,7 +33,7 @@ class History:
         try:
             async with asyncio.timeout(DEADLINE_S):
                 await node.write(name, value)
-        except (TimeoutError, ValueError):  # ValueError: its log of term 10 is unreadable
+        except TimeoutError, ValueError:  # ValueError: its log of term 10 is unreadable
             return write
         write.outcome = WriteOutcome.ACKNOWLEDGED
         write.complete_us = self._now_us()

@@ -70,7 +70,7 @@ class Client:
             try:
                 while len(answers) < case.answers:
                     answers.append(await self._answer(is_head=is_head))
-            except (asyncio.IncompleteReadError, ConnectionError):
+            except asyncio.IncompleteReadError, ConnectionError:
                 return "\n\n".join([*answers, "-- closed without an answer"])
             return "\n\n".join([*answers, await self._end()])
         finally:

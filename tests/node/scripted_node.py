@@ -101,7 +101,7 @@ class ScriptedNode:
 async def _read_head(reader):
     try:
         return await reader.readuntil(b"\r\n\r\n")
-    except (asyncio.IncompleteReadError, ConnectionResetError):
+    except asyncio.IncompleteReadError, ConnectionResetError:
         return b""
 
 

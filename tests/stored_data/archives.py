@@ -52,8 +52,7 @@ def pack(directory, version):
 
 def unpack(version, directory):
     with tarfile.open(ARCHIVES / f"{version}{SUFFIX}") as archive:
-        archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # Python 3.11.4
-        archive.extractall(directory)  # noqa: S202 - the archives are part of the repository
+        archive.extractall(directory, filter="tar")
     for file in directory.rglob("*"):
         os.utime(file)
 

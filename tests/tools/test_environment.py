@@ -288,7 +288,7 @@ def test_old_python_is_reported_in_one_line():
 
     assert (1, "") == (ended.returncode, ended.stdout)
     assert 1 == ended.stderr.count("\n")
-    assert "needs Python 3.11 or later" in ended.stderr
+    assert "needs Python 3.15 or later" in ended.stderr
     assert "which is 3.9" in ended.stderr
 
 

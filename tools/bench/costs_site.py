@@ -178,7 +178,7 @@ class Site:
         try:
             connection.request(method, urljoin(LEDGER_PATH, target), content, headers)
             response = connection.getresponse()
-        except (ConnectionError, ssl.SSLEOFError):  # the node has closed the idle connection
+        except ConnectionError, ssl.SSLEOFError:  # the node has closed the idle connection
             connection.close()
             connection.request(method, urljoin(LEDGER_PATH, target), content, headers)
             response = connection.getresponse()

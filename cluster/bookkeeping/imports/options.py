@@ -76,7 +76,7 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         """Whether the encoding is a variant of Shift JIS."""
         try:
             return codecs.lookup(self.encoding or "utf-8").name.startswith(("cp932", "shift_jis"))
-        except (LookupError, ValueError):  # Reading the file reports an unknown encoding.
+        except LookupError, ValueError:  # Reading the file reports an unknown encoding.
             return False
 
     def table_options(self) -> list[str]:

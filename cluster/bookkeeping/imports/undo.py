@@ -62,7 +62,7 @@ class Target(NamedTuple):
         return exact_sum(one.amount for one in self.transfer.remaining if one.account == account)
 
 
-@dataclass(repr=False)  # `asyncio.run` of Python 3.11 formats its result twice
+@dataclass
 class Imported:
     """The transfers of one import."""
 

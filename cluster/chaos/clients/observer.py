@@ -127,5 +127,5 @@ class Observer:
             request = self._http.build_request("GET", f"{node.url}/api/v1/cluster")
             answer = await send_once(self._http, request)
             return msgspec.json.decode(answer.content, type=Cluster) if answer.is_success else None
-        except (httpx.HTTPError, msgspec.DecodeError):
+        except httpx.HTTPError, msgspec.DecodeError:
             return None

@@ -69,7 +69,7 @@ def memory_of(pid: int) -> int | None:
     try:
         words = Path(f"/proc/{pid}/statm").read_text(encoding="ascii").split()
         resident, shared = int(words[1]), int(words[2])
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return None
     return (resident - shared) * os.sysconf("SC_PAGE_SIZE")
 
@@ -82,7 +82,7 @@ def waited_of(pid: int) -> int | None:
     try:
         words = Path(f"/proc/{pid}/schedstat").read_text(encoding="ascii").split()
         return int(words[1])
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return None
 
 

@@ -196,9 +196,11 @@ class RecordingClient(LedgerClient):
     ) -> Write:
         """Build the history line of one write. `outcome` is None if the caller gave up."""
         receipt = outcome if isinstance(outcome, Receipt) else None
-        is_known = receipt is not None or isinstance(outcome, LedgerClientError)
+        call = self._call(start_us)
+        if receipt is None and not isinstance(outcome, LedgerClientError):
+            call["end_us"] = None
         return Write(
-            **self._call(start_us) | ({} if is_known else {"end_us": None}),
+            **call,
             outcome=_outcome_of(outcome),
             problem="" if receipt is not None else f"{type(outcome).__name__}: {outcome}",
             user=new.user_id,

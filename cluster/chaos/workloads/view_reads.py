@@ -242,7 +242,7 @@ class _NodeReader:
                 covered |= kinds[account]
                 yield account, last[account]
 
-    async def _stream(self, view: View, stream: AsyncGenerator[Event, None]) -> list[Event]:
+    async def _stream(self, view: View, stream: AsyncGenerator[Event]) -> list[Event]:
         events = []
         async with aclosing(stream):
             async for event in stream:

@@ -194,7 +194,7 @@ def _secret_of(data_dir: Path) -> bytes | None:
     try:
         config = load_config(data_dir)
         return bytes(load_identity(config.identity_file).signing_key)
-    except (ConfigError, IdentityError):
+    except ConfigError, IdentityError:
         return None
 
 

@@ -75,7 +75,7 @@ def parse_expiry(text: str) -> datetime:
             if end.astimezone(UTC) <= now:
                 raise CommandError(f"--expires: {text!r} is in the past.", ExitCode.USAGE)
             return end
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         pass
     detail = (
         f"--expires: {text!r} is not a valid duration or time. "

@@ -208,7 +208,7 @@ def run_story(database, fault):
             try:
                 with start(ledger, database) as market, fault(ledger):
                     market.handle(name, request)
-            except (Crash, UnknownOutcomeError):
+            except Crash, UnknownOutcomeError:
                 failures += 1
             with start(ledger, database) as market:
                 recovered = state(ledger, market)

@@ -36,7 +36,7 @@ def create_app(market: Marketplace, webhook: Webhook) -> WSGIApplication:
             status, text = respond(environ)
         except (msgspec.DecodeError, WebhookVerificationError) as error:
             status, text = "400 Bad Request", str(error)
-        except (UnavailableError, UnknownOutcomeError):
+        except UnavailableError, UnknownOutcomeError:
             status, text = "503 Service Unavailable", "pending: repeat this request"
         start_response(status, [("Content-Type", "text/plain; charset=utf-8")])
         return [f"{text}\n".encode()]

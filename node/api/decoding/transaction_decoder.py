@@ -561,7 +561,7 @@ async def _explain_body(body: bytes, error: Exception) -> ProblemError:
         start = position
         try:
             position = _SCANNER.raw_decode(text, start)[1]
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             break
         after = _AFTER_TRANSACTION.match(text, position)
         if after is None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from decimal import Decimal
 from fractions import Fraction
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from msgspec import UNSET, structs
 
@@ -93,9 +93,8 @@ async def submit(
     wanted = operation_of(prepared.raw).terms
     shape = next((shape for kind, shape in _SHAPES.items() if isinstance(wanted, kind)), Receipt)
     source = IdSource(prepared.key, prepared.text_id, prepared.reopen)
-    result: Account | PeriodLock | Receipt | Transfer
     result = await writer.decide(prepared.raw, source, shape, timeout_s)
-    return result
+    return cast("Account | PeriodLock | Receipt | Transfer", result)
 
 
 async def _require_signatures(

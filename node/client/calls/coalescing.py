@@ -13,12 +13,12 @@ from __future__ import annotations
 import math
 from copy import copy
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
+lazy import asyncio
 
 import msgspec
 
 from bitnexus.node.client.errors import ProtocolError, RejectedError, UnavailableError
-from bitnexus.node.client.lazy_imports import asyncio
 from bitnexus.node.client.policy.failover import Call, Failure
 from bitnexus.node.client.policy.outcomes import DECIDED, outcome_of, worst_of
 from bitnexus.node.protocol.shapes import Problem
@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 
     from bitnexus.node.client.transport.http_transport import Transport
 
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
 MAX_REQUESTS: Final = 2
 """The in-flight limit. With two, one request runs while the other's results are delivered."""
@@ -46,7 +44,7 @@ MIN_TIMEOUT_S: Final = 1.0
 _UNAUTHENTICATED: Final = 401
 
 
-class _Entry(msgspec.Struct, Generic[Item]):
+class _Entry[Item](msgspec.Struct):
     item: Item
     size_bytes: int
     call: Call
@@ -67,7 +65,7 @@ class _Entry(msgspec.Struct, Generic[Item]):
         self.settle(self.call)
 
 
-class Coalescer(Generic[Item, Result]):
+class Coalescer[Item, Result]:
     """Coalesces one kind of call of one client."""
 
     def __init__(
@@ -200,7 +198,7 @@ class Coalescer(Generic[Item, Result]):
                 asyncio.get_running_loop().call_soon(self._send)
 
 
-def _deliver(calls: list[_Entry[Item]], outcomes: Sequence[object], shared: Call) -> None:
+def _deliver[Item](calls: list[_Entry[Item]], outcomes: Sequence[object], shared: Call) -> None:
     failures = []
     for entry, received in zip(calls, outcomes, strict=True):
         outcome = outcome_of(received) if isinstance(received, Problem) else received
@@ -216,5 +214,5 @@ def _deliver(calls: list[_Entry[Item]], outcomes: Sequence[object], shared: Call
         shared.retry(worst_of(failures), monotonic())
 
 
-def _open_of(calls: list[_Entry[Item]]) -> list[_Entry[Item]]:
+def _open_of[Item](calls: list[_Entry[Item]]) -> list[_Entry[Item]]:
     return [call for call in calls if not call.outcome.done()]

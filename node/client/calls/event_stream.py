@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -34,8 +34,6 @@ class _Block(Protocol):
     @property
     def hash(self) -> str: ...
 
-
-EventShape = TypeVar("EventShape", bound=_Block)
 
 _POSITION_LOST: Final = TYPE_PREFIX + ProblemKind.POSITION_LOST
 _EVENTS: Final = "/api/v1/ledger/events"
@@ -95,7 +93,7 @@ class EventReader:
         return StreamEvent(self._id, kind, b"\n".join(data) if data else None)
 
 
-class BlockStream(Generic[EventShape]):
+class BlockStream[EventShape: _Block]:
     """A stream of committed blocks that fails over between nodes."""
 
     def __init__(
@@ -126,7 +124,7 @@ class BlockStream(Generic[EventShape]):
         self._parameters = filters or {"transactions": "true" if shape is BlockDetail else "false"}
         self._last_hash = previous_hash
 
-    async def blocks(self) -> AsyncGenerator[EventShape, None]:
+    async def blocks(self) -> AsyncGenerator[EventShape]:
         """Yield the blocks in order, reconnecting to another node after a failure."""
         http, call = self._session.http, self._session.call(self._timeout_s)
         accepted_by: set[str] = set()  # since the last stream that worked
@@ -219,7 +217,7 @@ def _end_error(event: StreamEvent) -> PositionError | StreamError:
     """Convert the final event of a stream to an error."""
     try:
         reason = msgspec.json.decode(event.data or b"", type=_Reason)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return StreamError(f"the stream ended with {event.kind[:40]!r}")
     return (PositionError if reason.type == _POSITION_LOST else StreamError)(reason.detail)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -25,8 +25,6 @@ if TYPE_CHECKING:
 
     from bitnexus.node.client.policy.failover import Call
     from bitnexus.node.protocol.input.identifiers import HashLike
-
-_Shape = TypeVar("_Shape", bound=msgspec.Struct)
 
 
 class Session:
@@ -50,21 +48,21 @@ class Session:
         request = Request("GET", path, None, query, is_timed=True)
         return accepted(await self.transport.exchange(request, self.call()))
 
-    async def get(
+    async def get[Shape: msgspec.Struct](
         self,
         path: str,
-        shape: type[_Shape],
+        shape: type[Shape],
         query: Mapping[str, str],
         *subjects: str | None,
         is_timed: bool = True,
-    ) -> _Shape:
+    ) -> Shape:
         """Return the decoded response to a GET."""
         request = Request("GET", path, None, query, is_timed, subjects)
         return decode_body(await self.transport.exchange(request, self.call()), shape)
 
-    def pages(
-        self, name: str, path: str, shape: type[_Shape], query: dict[str, str], *subjects: str
-    ) -> AsyncIterator[_Shape]:
+    def pages[Shape: msgspec.Struct](
+        self, name: str, path: str, shape: type[Shape], query: dict[str, str], *subjects: str
+    ) -> AsyncIterator[Shape]:
         """Yield all pages of the list at `path`. Each page is traced as a call with this name."""
         get = traced(name, self.get)
         return all_pages(lambda **more: get(path, shape, query | query_of(**more), *subjects))
@@ -78,9 +76,9 @@ class Session:
         return pin.cluster_id
 
 
-async def all_pages(
-    read: Callable[..., Awaitable[_Shape]], min_index: int | None = None
-) -> AsyncIterator[_Shape]:
+async def all_pages[Shape: msgspec.Struct](
+    read: Callable[..., Awaitable[Shape]], min_index: int | None = None
+) -> AsyncIterator[Shape]:
     """Yield all pages of a list. No page is older than the previous page, at any node."""
     after = None
     while True:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from threading import RLock
 from typing import TYPE_CHECKING
+lazy import logging
 
 from bitnexus.node.client.errors import ClusterMismatchError
 from bitnexus.node.protocol.problem_kinds import ProblemKind, make_problem
@@ -70,8 +71,6 @@ class ClusterPin:
         if self._foreign.issuperset(among):
             raise ClusterMismatchError(make_problem(kind, f"{node} {reason}. {advice}"))
         if is_new:
-            import logging
-
             logging.getLogger("bitnexus").warning("%s %s and is skipped", node, reason)
         return reason
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
+lazy from email.utils import formatdate, mktime_tz, parsedate_tz
 
 import msgspec
 
@@ -21,7 +22,6 @@ from bitnexus.node.protocol.shapes import Problem
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-_Shape = TypeVar("_Shape", bound=msgspec.Struct)
 
 RETRIED: Final = frozenset({408, 429, *range(500, 1000)})
 """The status codes after which another attempt may succeed. Proxies use many 5xx codes."""
@@ -112,7 +112,7 @@ def accepted(response: Response) -> Response:
     raise refusal(problem_of(response))
 
 
-def decode_body(response: Response, shape: type[_Shape]) -> _Shape:
+def decode_body[Shape: msgspec.Struct](response: Response, shape: type[Shape]) -> Shape:
     """Decode a final response, or raise its error. Raises ProtocolError."""
     try:
         return msgspec.json.decode(accepted(response).content, type=shape)
@@ -171,15 +171,13 @@ def _retry_after_s(headers: Mapping[str, str]) -> int | None:
         return None
     if text.isascii() and text.isdigit():
         return int(text.lstrip("0")[:11] or 0)
-    from email.utils import formatdate, mktime_tz, parsedate_tz
-
     until, sent = (
         parsedate_tz(text),
         parsedate_tz(headers.get("date")) or parsedate_tz(formatdate()),
     )
     try:
         return None if until is None or sent is None else mktime_tz(until) - mktime_tz(sent)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 from typing import Final, NamedTuple
-
-from bitnexus.node.client.lazy_imports import urllib_parse
+lazy import urllib.parse
 
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _SAFE_IN_PATH: Final = "/%:@!$&'()*+,;="
@@ -56,7 +55,7 @@ def origin_of(url: str) -> Origin:
             f"{shown}: nodes have no client port. Use an HTTP or HTTPS URL and a token"
         )
     try:
-        parts = urllib_parse.urlsplit(url)
+        parts = urllib.parse.urlsplit(url)
         port = parts.port
         host = (parts.hostname or "").encode("ascii" if url.isascii() else "idna").decode()
     except ValueError as error:
@@ -65,9 +64,9 @@ def origin_of(url: str) -> Origin:
         raise ValueError(f"{shown} is not a URL: {cause}") from None
     if parts.scheme not in _DEFAULT_PORTS or not host or port == 0 or parts.query or parts.fragment:
         raise ValueError(f"{shown} is not a valid http or https node URL")
-    name = urllib_parse.unquote(parts.username or "")
-    user = f"{name}:{urllib_parse.unquote(parts.password or '')}" if name else None
-    path = urllib_parse.quote(parts.path.rstrip("/"), safe=_SAFE_IN_PATH)
+    name = urllib.parse.unquote(parts.username or "")
+    user = f"{name}:{urllib.parse.unquote(parts.password or '')}" if name else None
+    path = urllib.parse.quote(parts.path.rstrip("/"), safe=_SAFE_IN_PATH)
     return Origin(parts.scheme, host, port or _DEFAULT_PORTS[parts.scheme], path, user)
 
 

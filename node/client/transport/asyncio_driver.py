@@ -10,12 +10,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
+lazy from aiohappyeyeballs import start_connection
+
 from bitnexus.node.client.errors import UsageError
 from bitnexus.node.client.policy.messages import ReadError, RequestError
 from bitnexus.node.client.transport.connector import (
     MAX_IN_FLIGHT,
     NEXT_ADDRESS_S,
-    Value,
     acknowledged_bytes,
 )
 from bitnexus.node.client.transport.http11 import READ_BYTES
@@ -109,7 +110,7 @@ class AsyncioDriver:
             return None
         return slots.release
 
-    async def compute(self, function: Callable[..., Value], *args: object) -> Value:
+    async def compute[Value](self, function: Callable[..., Value], *args: object) -> Value:
         call = partial(copy_context().run, function, *args)
         try:
             future = asyncio.get_running_loop().run_in_executor(None, call)
@@ -125,8 +126,6 @@ class AsyncioDriver:
     async def connect(
         self, addresses: list[Any], host: str, tls: SSLContext | None
     ) -> AsyncioStream:
-        from aiohappyeyeballs import start_connection
-
         socket = await start_connection(addresses, happy_eyeballs_delay=NEXT_ADDRESS_S)
         ends = await asyncio.open_connection(sock=socket, ssl=tls, server_hostname=tls and host)
         return self.track(AsyncioStream(*ends))

@@ -23,15 +23,14 @@ from math import inf
 from time import monotonic
 from types import coroutine
 from typing import TYPE_CHECKING, Any, Final
+lazy import ssl
 
 import msgspec
 
-from bitnexus.node.client.lazy_imports import ssl
 from bitnexus.node.client.policy.messages import ReadError, RequestError
 from bitnexus.node.client.transport.connector import (
     MAX_IN_FLIGHT,
     NEXT_ADDRESS_S,
-    Value,
     acknowledged_bytes,
 )
 from bitnexus.node.client.transport.http11 import READ_BYTES
@@ -41,7 +40,7 @@ if TYPE_CHECKING:
 
     _Events = dict[int, int]
     """The events of each file descriptor."""
-    _Waiting = Generator[tuple[_Events, float], _Events | None, Value]
+    type _Waiting[Value] = Generator[tuple[_Events, float], _Events | None, Value]
 
 _CONNECTING: Final = (0, errno.EINPROGRESS, errno.EWOULDBLOCK, errno.EINTR)
 _READ: Final = 1  # POLLIN and POLLOUT, which Windows lacks
@@ -196,7 +195,7 @@ class BlockingDriver:
         except queue.Empty:
             return None
 
-    async def compute(self, function: Callable[..., Value], *args: object) -> Value:
+    async def compute[Value](self, function: Callable[..., Value], *args: object) -> Value:
         return function(*args)
 
     async def sleep(self, seconds: float) -> None:

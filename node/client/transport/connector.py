@@ -11,9 +11,11 @@ import sys
 from contextlib import suppress
 from importlib import import_module
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol
+lazy import socket
+lazy import ssl
+lazy from pathlib import Path
 
-from bitnexus.node.client.lazy_imports import socket, ssl
 from bitnexus.node.client.policy.messages import ConnectError
 from bitnexus.node.client.policy.urls import origin_of
 from bitnexus.node.protocol.input.texts import plain_text
@@ -24,7 +26,6 @@ if TYPE_CHECKING:
     from bitnexus.node.client.policy.failover import Attempt
     from bitnexus.node.client.transport.http11 import Stream
 
-Value = TypeVar("Value")
 
 MAX_IN_FLIGHT: Final = 100
 """The limit on a client's concurrent reads, and the separate limit on its concurrent writes."""
@@ -59,7 +60,7 @@ class Driver(Protocol):
     async def acquire(self, timeout_s: float, *, is_read: bool) -> Callable[[], None] | None:
         """Wait for one of MAX_IN_FLIGHT slots. Return its release, or None after the timeout."""
 
-    async def compute(self, function: Callable[..., Value], *args: object) -> Value:
+    async def compute[Value](self, function: Callable[..., Value], *args: object) -> Value:
         """Run a function that may block, such as a signer."""
 
     async def sleep(self, seconds: float) -> None:
@@ -77,8 +78,6 @@ class TrustStore:
 
     def __init__(self, ca_file: str | None = None) -> None:
         """Raise ValueError if the file is unusable, because OpenSSL would trust nothing."""
-        from pathlib import Path
-
         name = ca_file or os.environ.get(TRUST_VARIABLE) or None
         self._path = Path(plain_text(os.fspath(name))).absolute() if name else None
         self._reloaded: bytes | None = None

@@ -178,10 +178,7 @@ class _Scanner:
 
     def _read_text(self, token: str, subject: str) -> str:
         """Decode a string token, rejecting unpaired surrogates and NUL."""
-        try:
-            text: str = json.loads(token)
-        except ValueError:  # Before Python 3.11.5, `re` accepts a broken escape.
-            raise self._fault(_NO_TEXT) from None
+        text: str = json.loads(token)
         if any("\ud800" <= character <= "\udfff" for character in text):
             raise self._fault(f"{subject}contains an unpaired surrogate or invalid UTF-8")
         if "\x00" in text:

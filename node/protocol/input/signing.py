@@ -138,7 +138,7 @@ def attach_signatures(raw: bytes, given: Sequence[NewSignature], *, has_id: bool
         signatures = [
             Signature(to_public_key(one.key), bytes.fromhex(one.signature)) for one in given
         ]
-    except (AttributeError, TypeError, ValueError):
+    except AttributeError, TypeError, ValueError:
         detail = "must be a list of NewSignature, each with a key and a signature in hex"
         raise InvalidTransactionError("signatures", detail) from None
     if len({one.key for one in signatures}) < len(signatures):

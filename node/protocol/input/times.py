@@ -52,7 +52,7 @@ def parse_zone(name: str) -> dt.tzinfo:
     """Return the IANA time zone with this name. Raises ValueError."""
     try:
         return dt.UTC if name == "UTC" else ZoneInfo(plain_text(name))
-    except (KeyError, ValueError, OSError, TypeError):
+    except KeyError, ValueError, OSError, TypeError:
         raise ValueError("must be an IANA time zone such as UTC or America/New_York") from None
 
 

@@ -1,7 +1,7 @@
-"""Generates time-ordered UUIDv7 ids (RFC 9562 §5.7), which Python 3.11 lacks.
+"""Generates time-ordered UUIDv7 ids (RFC 9562 §5.7).
 
-Time-ordered ids improve index locality, because new keys sort last. Tests can inject the clock and
-the entropy source.
+Time-ordered ids improve index locality, because new keys sort last. Unlike with `uuid.uuid7`,
+tests can inject the clock and the entropy source.
 """
 
 from __future__ import annotations

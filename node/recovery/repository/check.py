@@ -125,7 +125,7 @@ class RepositoryCheck:
         self._file = progress_file(data_dir, repository.location)
         try:
             self._spans = msgspec.json.decode(self._file.read_bytes(), type=list[_Span])
-        except (OSError, ValueError):  # the check then reads the repository again
+        except OSError, ValueError:  # the check then reads the repository again
             self._spans = []
         self._read_spans = self._read_segments = self._read_bytes = self._rewritten_blocks = 0
         self._filled_ends: set[int] = set()
@@ -329,7 +329,7 @@ def _is_rival(frame: bytes, own: Block) -> bool:
     try:
         other = decode_block(frame)
         check_signed(other)
-    except (InvalidBlockError, DamagedBlockError):
+    except InvalidBlockError, DamagedBlockError:
         return False
     return other.index == own.index and other.hash != own.hash
 

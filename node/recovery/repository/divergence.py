@@ -122,7 +122,7 @@ def repository_divergence(
         if found is not None and _is_harmless(repository, listing, branch, indexes):
             on_harmless()
             found = branch.harmless(found)
-    except (RepositoryError, StorageError):  # the backup run reports the failure
+    except RepositoryError, StorageError:  # the backup run reports the failure
         return None
     return found
 
@@ -132,7 +132,7 @@ def has_transactions(chain: ChainStore, first: int, last: int) -> bool:
     headers = map(chain.header, range(first, last + 1))
     try:
         return any(stored.header.transaction_count for stored in headers)
-    except (BlockNotFoundError, DamagedBlockError):
+    except BlockNotFoundError, DamagedBlockError:
         return True
 
 

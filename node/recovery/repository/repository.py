@@ -13,9 +13,9 @@ a sorted listing locates the end of the chain.
 from __future__ import annotations
 
 import re
-import sys
 from bisect import bisect_right
 from collections import deque
+from compression import zstd
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from itertools import dropwhile, islice
@@ -34,11 +34,6 @@ from bitnexus.node.recovery.repository.errors import (
     RepositoryUnavailableError,
 )
 from bitnexus.node.recovery.repository.objects import MAX_OBJECT_BYTES, DirectoryObjects
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator, Sequence

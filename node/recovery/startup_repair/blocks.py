@@ -92,7 +92,7 @@ def is_readable(chain: ChainStore, index: int) -> bool:
     """Return True if the block exists and is undamaged."""
     try:
         chain.block(index)
-    except (DamagedBlockError, BlockNotFoundError):
+    except DamagedBlockError, BlockNotFoundError:
         return False
     return True
 

@@ -90,7 +90,7 @@ class CertificateMonitor:
             status = self._file.stat()
             if (stamp := (status.st_ino, status.st_ctime_ns, status.st_size)) != self._stamp:
                 self._validities, self._stamp = read_validities(self._file), stamp
-        except (OSError, ValueError):
+        except OSError, ValueError:
             self._validities, self._stamp = [], None
         left = (self.ends_s - now_s) / DAY_S
         stage = min(days for days in WARNING_DAYS if left <= days) if self.alarm(now_s) else None

@@ -202,7 +202,7 @@ class TakeoverMonitor:
             return True
         try:
             transactions = (block or self._chain.block(index)).transactions
-        except (BlockNotFoundError, DamagedBlockError):
+        except BlockNotFoundError, DamagedBlockError:
             return False
         return len(token_records(transactions)) == len(transactions)
 

@@ -47,11 +47,7 @@ class Waiters:
         return len(self._futures)
 
     async def wait(self) -> None:
-        """Wait for the next call of `release`.
-
-        Await this directly. On Python 3.11, `asyncio.wait_for` starts it one event-loop iteration
-        later, and misses a release in between.
-        """
+        """Wait for the next call of `release`."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._futures[future] = None
         try:

@@ -60,7 +60,7 @@ def load_marker(data_dir: Path, recovery_index: int) -> Marker:
         file = msgspec.json.decode((data_dir / MARKER_FILE).read_bytes(), type=_File)
     except FileNotFoundError:
         return missing
-    except (OSError, ValueError):
+    except OSError, ValueError:
         file = damaged
     if file.checksum not in {"", _checksum(file)}:
         file = damaged

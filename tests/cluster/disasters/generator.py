@@ -355,7 +355,7 @@ def main(arguments):
                 base = Path(tempfile.mkdtemp(prefix=f"disaster-{seed}-"))
                 try:
                     run(draw(seed), base, server=server)
-                except (AssertionError, CommandFailedError):
+                except AssertionError, CommandFailedError:
                     traceback.print_exc()
                     failed.append(seed)
                 else:

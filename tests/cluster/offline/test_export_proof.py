@@ -186,7 +186,7 @@ def test_edited_field_of_the_proof_is_rejected_or_not_reported(tmp_path, what):
         proof_of(file).write_text(text)
         try:
             proved = audit_export(file)
-        except (ExportFaultError, ExportProofError):
+        except ExportFaultError, ExportProofError:
             return None
         return proved.chain.cluster_id, proved.chain.last.hash, replace(proved, chain=None)
 

@@ -47,7 +47,7 @@ class Sent:
     """A transfer as it was sent, and as the model has decided it."""
 
     id: str
-    original: "Sent | None"
+    original: Sent | None
     is_accepted: bool
     postings: list
     changed: set

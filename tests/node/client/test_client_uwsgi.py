@@ -5,7 +5,6 @@ import signal
 import socket
 import subprocess
 import sys
-import sysconfig
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -13,10 +12,8 @@ from pathlib import Path
 import httpx
 import pytest
 
-import bitnexus
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
-from tests.programs import require_program
 
 DEADLINE_S = 60
 WORKERS = 4
@@ -25,15 +22,11 @@ WORKERS = 4
 @contextmanager
 def uwsgi(url, tmp_path, *options):
     """Serve `wsgi_shop`, and yield its URL. Then shut down gracefully."""
-    require_program("uwsgi_python3")
-    program = require_program(f"uwsgi_python3{sys.version_info.minor}")
+    program = Path(sys.executable).with_name("pyuwsgi")
     with socket.create_server(("127.0.0.1", 0)) as listener, (tmp_path / "log").open("w") as log:
         command = [program, "--master", "--processes", str(WORKERS), "--need-app", *options]
         command += ["--http-socket", f"fd://{listener.fileno()}", "--master-fifo", "fifo"]
         command += ["--wsgi-file", Path(__file__).parent / "wsgi_shop.py"]
-        # `--virtualenv` would mix uWSGI's own Python with the standard library of another build.
-        for directory in (Path(bitnexus.__file__).parents[1], sysconfig.get_path("purelib")):
-            command += ["--pythonpath", directory]
         process = subprocess.Popen(
             command,
             pass_fds=[listener.fileno()],

@@ -308,7 +308,7 @@ def catches_everything(ledger):
     while True:
         try:  # noqa: SIM105 - a signal could interrupt `suppress` itself
             threading.Event().wait()
-        except (injection.RunStopped, asyncio.CancelledError):  # as a bare `except` does
+        except injection.RunStopped, asyncio.CancelledError:  # as a bare `except` does
             pass
 
 
@@ -317,7 +317,7 @@ async def async_catches_everything(ledger):
         try:
             await ledger.accounts_page()
             await asyncio.Event().wait()
-        except (injection.RunStopped, asyncio.CancelledError):  # as a bare `except` does
+        except injection.RunStopped, asyncio.CancelledError:  # as a bare `except` does
             pass
 
 

@@ -214,7 +214,7 @@ def _decode(stream: BinaryIO, encoding: str | None) -> str:
         try:
             declared = codecs.lookup((found[1] or found[2]).decode()).name
             return decode_text(data, "cp932" if declared == "shift_jis" else declared)
-        except (LookupError, TextFileError):
+        except LookupError, TextFileError:
             raise error from None
 
 

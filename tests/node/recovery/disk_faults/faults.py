@@ -24,7 +24,7 @@ class Fault(NamedTuple):
     data: bytes | None
     place: str
     """The kind of the damaged page."""
-    lost_write: "Fault | None" = None
+    lost_write: Fault | None = None
     """The effect on the page that a misdirected write has missed."""
 
     def applied_to(self, content):
