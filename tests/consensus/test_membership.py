@@ -165,7 +165,7 @@ def put(path, value):
         ("$.created", "2025-01-31T12:00:00.000001+00:00", "must be written as"),
         ("$.created", "2025-01-31T12:00:00.000001Z\n", "must be written as"),
         ("$.created", "2025-01-31T12:00:00.00000\u0661Z", "must be written as"),
-        ("$.created", "2025-02-30T12:00:00.000001Z", "day is out of range"),
+        ("$.created", "2025-02-30T12:00:00.000001Z", "day 30 must be in range"),
         ("$.created", "2025-01-31T23:59:60.000000Z", "second must be in"),
         ("$.created", "1969-12-31T23:59:59.999999Z", "must be between the years 1970 and 9999"),
         ("$.created", "0000-01-01T00:00:00.000000Z", "year"),
