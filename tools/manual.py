@@ -39,8 +39,13 @@ SETTINGS: Final = {
     "smartquotes": False,  # would turn the two dashes of an option into one
     "suppress_warnings": ["misc.highlighting_failure"],  # examples abbreviate with an ellipsis
 }
-MERMAID: Final = "@mermaid-js/tiny@11.17.2"
-MERMAID_SHA256: Final = "28302a2f6bd556bfd223acff76a1fd511bcc9e6f1cac1bad91b904469aeca102"
+MERMAID: Final = "mermaid@13.0.0"
+MERMAID_SHA256: Final = "b53f1c4cf2da9c6c17fc1f09c47e5468a53df95b946bf971de53fcd675e0400f"
+_MERMAID_FILES: Final = {
+    "dist/mermaid.min.js": "mermaid.js",
+    "LICENSE": "mermaid.txt",
+    "THIRD_PARTY_NOTICES": "mermaid-notices.txt",
+}
 _DIAGRAM: Final = re.compile(r"(?ms)^```mermaid\n(.*?)^```$")
 _LINK: Final = re.compile(r"\]\(([^)#:\s]+)\)")
 _SUMMARY: Final = re.compile(r"(?m)^\| \[[^]]+\]\((\S+)\) \| (.+)\. \|$")
@@ -81,7 +86,7 @@ def copy_tracked_files(target: Path) -> Path:
 
 
 def _add_mermaid(static: Path, scratch: Path) -> None:
-    """Write Mermaid, its licence and the script that calls it to the directory `static`."""
+    """Write Mermaid, its licences and the script that calls it to the directory `static`."""
     if not shutil.which("npm"):
         sys.exit("tools/manual: install npm, which fetches the library for the diagrams")
     fetch = ("npm", "pack", "--loglevel=error", "--prefer-offline", MERMAID)
@@ -92,7 +97,7 @@ def _add_mermaid(static: Path, scratch: Path) -> None:
         sys.exit(f"tools/manual: {MERMAID} has the SHA-256 {checksum}, not {MERMAID_SHA256}")
     static.mkdir(parents=True, exist_ok=True)
     with tarfile.open(archive) as package:
-        for member, name in (("dist/mermaid.tiny.js", "mermaid.js"), ("LICENSE", "mermaid.txt")):
+        for member, name in _MERMAID_FILES.items():
             content = package.extractfile(f"package/{member}")
             assert content is not None
             (static / name).write_bytes(content.read())
