@@ -27,7 +27,7 @@ GLIBC_MINOR: Final = 17
 PROGRAMS: Final = {
     "x86_64-linux-gnu-gcc": "gcc (Debian)",
     "aarch64-linux-gnu-gcc": "gcc-aarch64-linux-gnu and libc6-dev-arm64-cross (Debian)",
-    "npm": "npm (Debian)",
+    "npm": "Node.js 26 with npm",
     "helm": "kubernetes-helm (conda-forge)",
 }
 

@@ -41,13 +41,16 @@ jobs:
           - thorough-bench
           - thorough-searches
     container:
-      image: node:20-bookworm # Debian 12 with Git and Node.js 20
+      image: python:3.15-bookworm # Debian 12 with Git and Python 3.15
       options: --init --privileged --shm-size=8g # tests create namespaces and mounts
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # tests run earlier releases
           persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --system --add safe.directory '*'
       - run: .ci/run check release ${{ matrix.job }}

@@ -1,4 +1,4 @@
-// Signs a transfer and posts it, with Node.js 18 or later and no packages. See docs/develop/signatures.md.
+// Signs a transfer and posts it, with Node.js 26 or later and no packages. See docs/develop/signatures.md.
 //
 //   export BITNEXUS_NODES=http://127.0.0.1:8001 BITNEXUS_CLUSTER_ID=... BITNEXUS_TOKEN=...
 //   node sign.mjs ada.pem ada shop 19.99 EUR order-17

@@ -317,7 +317,7 @@ async def test_the_guide_traces_and_bundles_a_program(project, tmp_path):
     )
     with cluster(Path(sys.executable).parent, tmp_path, "--nodes=1", "--postgres=none") as ready:
         url = ready["nodes"][0]["http"]
-        (project / "tracing.cts").write_text(setup)
+        (project / "tracing.mts").write_text(setup)
         (project / "sign-up.mts").write_text(program.replace("http://127.0.0.1:8001", url))
         spans = await run("bash", "-ec", trace, cwd=project, **NPM)
         await run("bash", "-ec", bundle, cwd=project, **NPM)

@@ -139,11 +139,11 @@ async def test_proofs_from_a_real_cluster(built, cluster):
 async def test_the_guide_prints_its_comments_and_python_accepts_its_file(built, cluster):
     program = "".join(examples("examples/typescript-proofs.md", "ts"))
     (built / "proofs.mts").write_text(program.replace("http://127.0.0.1:8001", cluster["url"]))
-    options = "--strict", "--skipLibCheck", "--module", "nodenext"
+    options = "--ignoreConfig", "--noEmit", "--strict", "--module", "nodenext", "--types", "node"
     await run(built / "node_modules/.bin/tsc", *options, "proofs.mts", cwd=built)
     cluster_id = cluster["cluster_id"]
     variables = {"BITNEXUS_TOKEN": cluster["tokens"]["admin"], "BITNEXUS_CLUSTER_ID": cluster_id}
-    output = await run("node", "proofs.mjs", cwd=built, **variables)
+    output = await run("node", "proofs.mts", cwd=built, **variables)
     assert re.findall(r"console\.log\(.*; // (.*)", program) == output.splitlines()
     file = (built / "lunch.json").read_bytes()
     assert verify_payment(file, "cafe", "12.50", "EUR", cluster_id=cluster_id).discloses is None

@@ -3,7 +3,6 @@
 import { isUint8Array } from "node:util/types";
 import { InvalidContentError } from "./errors.js";
 import { RULES } from "./generated.js";
-import { isSignal } from "./signals.js";
 
 const CALL_OPTIONS = { "signal?": "signal", "timeout_ms?": "duration" };
 const TRUST = { "cluster_id?": "hash", "policy?": "Policy" };
@@ -78,13 +77,19 @@ export function splitNames(names: readonly string[]): string[][] {
   return parts;
 }
 
+/** Accepts the AbortSignal of Node.js and that of another implementation, such as jsdom. */
+function isSignal(value: unknown): boolean {
+  const signal = value as Partial<AbortSignal> | undefined;
+  return [signal?.addEventListener, signal?.removeEventListener, signal?.throwIfAborted].every((method) => typeof method === "function");
+}
+
 function copy(value: unknown, rule: string, path: string, depth: number): unknown {
   const refuse = (expected: string): never => {
     const shown = typeof value === "number" || value == null ? value : `this ${typeof value}`;
     throw new InvalidContentError(path, `must be ${expected}, not ${shown}`);
   };
   if (depth > MAX_DEPTH) throw new InvalidContentError(path.split(/[.[]/)[0], "is circular or nested too deeply");
-  if (/\p{Cs}/u.test(typeof value === "string" ? `${path} ${value}` : path)) throw new InvalidContentError(path, "has an unpaired surrogate");
+  if (!path.isWellFormed() || (typeof value === "string" && !value.isWellFormed())) throw new InvalidContentError(path, "has an unpaired surrogate");
   if ((rule === "json" || rule === "scalar") && Number.isInteger(value) && !Number.isSafeInteger(value)) {
     throw new InvalidContentError(path, `${value} is not a safe integer, so JavaScript may have rounded it. Pass the exact number as a string`);
   }

@@ -8,7 +8,7 @@ const HEX_NUMBER = /^\p{White_Space}*\+?(?:0x_?)?([\p{Nd}a-f](?:_?[\p{Nd}a-f])*)
 
 /** Returns the UUID under which the ledger records an id. A UUID is its own id, and any other text is hashed. */
 export function idToUuid(id: string): string {
-  if (typeof id !== "string" || /\p{Cs}/u.test(id)) throw new InvalidContentError("id", "must be a string of valid Unicode");
+  if (typeof id !== "string" || !id.isWellFormed()) throw new InvalidContentError("id", "must be a string of valid Unicode");
   const bare = id.replaceAll("urn:", "").replaceAll("uuid:", "").replace(/^[{}]+|[{}]+$/g, "").replaceAll("-", "");
   const digits = [...bare].length === 32 && HEX_NUMBER.exec(bare)?.[1].replaceAll("_", "");
   if (digits && /[^0-9a-f]/i.test(digits)) {

@@ -1,5 +1,4 @@
 // Suspends calls, and limits a client's calls in flight. A call chooses its node only after it leaves the queue.
-import { onAbort } from "./signals.js";
 
 export const MAX_IN_FLIGHT = 64;
 const MAX_TIMER_MS = 2 ** 31 - 1;
@@ -19,7 +18,7 @@ export class Waiters extends Map<object, () => void> {
       };
       const expire = () => end(false);
       const timer = setTimeout(expire, Math.min(Math.max(1, Math.ceil(until - performance.now())), MAX_TIMER_MS));
-      onAbort(signal, expire);
+      signal?.addEventListener("abort", expire);
       this.set(call, () => end(true));
     });
   }
