@@ -60,7 +60,7 @@ def sheet_rows(stream: BinaryIO, name: str | None) -> RowSource:
             if not filled:
                 raise TableError("no sheet has rows")
             raise QuestionError(f"{problem}. Pass {choices}.", sheet=filled[0])
-        sheet, scan = book.get_sheet_by_name(name), by_name[name]
+        sheet, scan = book.get_sheet_by_name(name, load_merged_cells=False), by_name[name]
     except (CalamineError, ValueError) as error:
         raise TableError(f"cannot be read as a workbook: {error}") from error
     return lambda: _rows(sheet, scan)
@@ -74,7 +74,10 @@ def all_sheets(stream: BinaryIO) -> list[tuple[str, Iterator[Row]]]:
     try:
         book = CalamineWorkbook.from_filelike(stream)
         sheets = zip(book.sheet_names, scans, strict=True)
-        return [(name, _rows(book.get_sheet_by_name(name), scan)) for name, scan in sheets]
+        return [
+            (name, _rows(book.get_sheet_by_name(name, load_merged_cells=False), scan))
+            for name, scan in sheets
+        ]
     except (CalamineError, ValueError) as error:
         raise TableError(f"cannot be read as a workbook: {error}") from error
 

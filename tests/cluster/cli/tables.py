@@ -16,5 +16,7 @@ def csv_rows(text):
 
 
 def sheet_rows(file):
-    header, *rows = CalamineWorkbook.from_path(file).get_sheet_by_index(0).to_python()
+    header, *rows = (
+        CalamineWorkbook.from_path(file).get_sheet_by_index(0, load_merged_cells=False).to_python()
+    )
     return [dict(zip(header, row, strict=True)) for row in rows]

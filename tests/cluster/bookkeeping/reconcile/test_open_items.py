@@ -513,7 +513,9 @@ def test_a_workbook_prints_its_summary_on_one_page_and_returns_from_libreoffice(
     assert "=Payer" in following
 
     header, *rows = (
-        CalamineWorkbook.from_path("march.xlsx").get_sheet_by_name("Open items").to_python()
+        CalamineWorkbook.from_path("march.xlsx")
+        .get_sheet_by_name("Open items", load_merged_cells=False)
+        .to_python()
     )
     assert ["only at the bank", *["suggested match"] * 200] == [row[0] for row in rows]
     for number, row in enumerate(rows):
@@ -536,7 +538,9 @@ def test_a_note_keeps_its_item_after_sorting_and_libreoffice(bank):
     bank.lines += [("03-10", 7998, "Paid INV-1"), ("03-11", 1058, "Paid INV-2")]
     bank.run(f"{MARCH} -o march.xlsx", DIFFERS)
     header, *rows = (
-        CalamineWorkbook.from_path("march.xlsx").get_sheet_by_name("Open items").to_python()
+        CalamineWorkbook.from_path("march.xlsx")
+        .get_sheet_by_name("Open items", load_merged_cells=False)
+        .to_python()
     )
     with xlsxwriter.Workbook("decided.xlsx") as book:
         sheet, german = book.add_worksheet(), book.add_format({"num_format": "[$-407]#,##0.00"})

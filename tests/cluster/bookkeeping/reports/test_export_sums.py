@@ -22,7 +22,11 @@ def export(request, command, tmp_path):
         assert "warning" not in command(f"{line} --output {path}").stderr
         if request.param == "csv":
             return list(csv.DictReader(path.read_text("utf-8-sig").splitlines()))
-        header, *cells = CalamineWorkbook.from_path(path).get_sheet_by_index(0).to_python()
+        header, *cells = (
+            CalamineWorkbook.from_path(path)
+            .get_sheet_by_index(0, load_merged_cells=False)
+            .to_python()
+        )
         return [dict(zip(header, one, strict=True)) for one in cells]
 
     return rows
