@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     """Opens a stream to an attempt's URL. Raises ConnectError."""
 
 READ_BYTES: Final = 1 << 16
-_MAX_HEAD_BYTES: Final = 1 << 16
+_MAX_HEAD_BYTES: Final = 100 << 10
 _KEEP_ALIVE_S: Final = 60.0
 """The idle timeout. It is shorter than the server's, so that no request races with a close."""
 _PROGRESS_BYTES: Final = 1 << 10

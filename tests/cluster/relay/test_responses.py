@@ -138,8 +138,9 @@ async def test_webhooks_share_a_thread_and_need_few_calls(monkeypatch):
         "200 OK\r\nfolded: a\r\n b\r\ncontent-length: 0\r\n\r\n",
         "200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
         "200 OK\r\ncontent-length: 200000\r\n\r\n" + "x" * 200_000,
+        "200 OK\r\ncontent-length: 0\r\na: " + "x" * 70_000 + "\r\n\r\n",
     ],
-    ids=["interim", "bare LF", "two lengths", "folded", "chunked", "large"],
+    ids=["interim", "bare LF", "two lengths", "folded", "chunked", "large", "large head"],
 )
 async def test_unusual_response_leaves_the_next_request_intact(response):
     async with (
