@@ -34,7 +34,6 @@ TO: Final = TextParam("to", f"The end of the time range, inclusive (a day counts
 _PLACE: Final = struct.Struct(">QI")
 _CHECKSUM: Final = struct.Struct(">I")
 _TEXT_LENGTH: Final = 22
-_PADDING: Final = "=="
 _MAX_INDEX: Final = (1 << 40) - 1
 """The largest block index that the transaction index can store."""
 
@@ -142,7 +141,7 @@ def decode_cursor(text: str, user_id: str) -> Place:
     if len(text) != _TEXT_LENGTH or not text.isascii():
         raise CursorError("is not a valid cursor")
     try:
-        raw = base64.b64decode(text + _PADDING, altchars=b"-_", validate=True)
+        raw = base64.b64decode(text, altchars=b"-_", padded=False, ignorechars=b"")
     except binascii.Error as error:
         raise CursorError("is not a valid cursor") from error
     index, position = _PLACE.unpack(raw[: _PLACE.size])
