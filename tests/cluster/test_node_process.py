@@ -1,7 +1,6 @@
 """A test that fails with a `NodeProcess` shows the node's log, and leaves no process."""
 
 import json
-import os
 import sys
 from contextlib import suppress
 
@@ -9,6 +8,7 @@ import pytest
 
 from tests.cluster.up_stage import wait_for_ends
 from tests.support.subprocesses import run_pytest
+from tools.termination import open_process
 
 FAILING_TEST = """
 import signal
@@ -35,4 +35,4 @@ def test_a_failure_shows_the_log_and_leaves_no_process(tmp_path):
     assert len(pids) > 1
     for pid in pids:
         with suppress(ProcessLookupError):
-            wait_for_ends([os.pidfd_open(pid)])
+            wait_for_ends([open_process(pid)])

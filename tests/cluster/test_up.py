@@ -10,6 +10,7 @@ from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.local.directory import FREE_PORT, Shape, open_directory
 from tests.cluster.up_stage import DEADLINE_S, running, wait_for_ends, wait_for_file
 from tests.node.cli_stage import run
+from tools.termination import open_process
 
 FAKE_CLUSTER = Path(__file__).with_name("run_fake_cluster.py")
 
@@ -56,7 +57,7 @@ def test_a_signal_stops_everything(tmp_path, number):
     """The nodes stop first. The supervisor then releases its lock and exits with 0."""
     with up(tmp_path) as running_up:
         running_up.next_line()
-        pidfds = [os.pidfd_open(pid) for pid in running_up.node_pids()]
+        pidfds = [open_process(pid) for pid in running_up.node_pids()]
         running_up.process.send_signal(number)
         assert running_up.next_line() == {"event": "stopping (press Ctrl-C again to kill)"}
         assert running_up.next_line() == {"event": "stopped"}
@@ -90,7 +91,7 @@ def test_a_signal_while_starting_stops_everything(tmp_path, number, code):
     with up(tmp_path) as running_up:
         assert "node1 exited with code 1" in str(running_up.next_line()["event"])
         pids = [int(wait_for_file(tmp_path / name / "pid")) for name in ("node2", "node3")]
-        pidfds = [os.pidfd_open(pid) for pid in pids]
+        pidfds = [open_process(pid) for pid in pids]
         running_up.process.send_signal(number)
         assert code == running_up.process.wait(DEADLINE_S)
         wait_for_ends(pidfds)
@@ -102,7 +103,7 @@ def test_a_second_signal_forces_the_end(tmp_path):
     (tmp_path / "node2" / "stubborn").touch()
     with up(tmp_path, "--stop-deadline-s", "1000") as running_up:
         running_up.next_line()
-        pidfds = [os.pidfd_open(pid) for pid in running_up.node_pids()]
+        pidfds = [open_process(pid) for pid in running_up.node_pids()]
         running_up.process.send_signal(signal.SIGINT)
         running_up.next_line()
         wait_for_ends(pidfds[:1])
@@ -119,7 +120,7 @@ def test_a_killed_supervisor_leaves_no_orphan(tmp_path):
     (tmp_path / "node2" / "stubborn").touch()
     with up(tmp_path) as running_up:
         running_up.next_line()
-        pidfds = [os.pidfd_open(pid) for pid in running_up.node_pids()]
+        pidfds = [open_process(pid) for pid in running_up.node_pids()]
         running_up.process.kill()
         wait_for_ends(pidfds)
         running_up.process.wait(DEADLINE_S)

@@ -12,6 +12,7 @@ import pytest
 
 from bitnexus.cluster.bench.processes import with_children
 from tests.support.waiting import block_until
+from tools.termination import open_process
 
 ROOT = Path(__file__).parents[2]
 DEADLINE_S = 30.0
@@ -69,7 +70,7 @@ def descendants_of(supervisor):
     descriptors = []
     for pid in with_children([supervisor])[1:]:
         with suppress(ProcessLookupError):  # a PostgreSQL backend exits with its connection
-            descriptors.append(os.pidfd_open(pid))
+            descriptors.append(open_process(pid))
     return descriptors
 
 
