@@ -95,7 +95,9 @@ async def test_a_failed_write_stops_only_the_leader(members):
     leader = await leader_of(members)
     others = [one for one in members if one is not leader]
     size_bytes = (leader.directory / "chain" / "data.mdb").stat().st_size
-    resource.prlimit(leader.process.pid, resource.RLIMIT_FSIZE, (size_bytes, -1))
+    resource.prlimit(
+        leader.process.pid, resource.RLIMIT_FSIZE, (size_bytes, resource.RLIM_INFINITY)
+    )
     async with LedgerClient([leader.url], timeout_s=2, attempt_timeout_s=2) as ledger:
         with pytest.raises(LedgerClientError):
             await record(ledger, 50)

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import queue
 import time
 import traceback
 import weakref
@@ -32,6 +33,7 @@ def _describe(kinds):
         "".join(traceback.format_exception(one)) if isinstance(one, BaseException) else type(one)
         for one in gc.get_objects(generation=0)
         if issubclass(type(one), kinds)
+        if type(one) is not queue.Empty  # an idle worker of a thread pool waits in its handler
     ]
 
 

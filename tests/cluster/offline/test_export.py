@@ -39,12 +39,12 @@ WHAT = pytest.mark.parametrize("what", ["blocks", "transactions"])
 
 @pytest.fixture(scope="module")
 def member_chain():
-    """Blocks of three transactions, with every tenth block empty."""
+    """Blocks of three transactions, with every tenth block empty. They exceed a file's buffer."""
     member_chain = MembershipChain(3)
     for number in range(1, BLOCKS + 1):
         count = 3 if number % 10 else 0
         member_chain.seal(
-            [make_transaction(member_chain.random, memo="Grüße\n") for _ in range(count)]
+            [make_transaction(member_chain.random, memo="Grüße\n" * 200) for _ in range(count)]
         )
     return member_chain
 

@@ -275,7 +275,7 @@ async def test_a_write_of_the_index_that_fails_ends_the_node(tmp_path):
         process_id = node._parts.stores.indexer.process_id
         assert process_id is not None
         size_bytes = (index_dir / "data.mdb").stat().st_size
-        resource.prlimit(process_id, resource.RLIMIT_FSIZE, (size_bytes, -1))
+        resource.prlimit(process_id, resource.RLIMIT_FSIZE, (size_bytes, resource.RLIM_INFINITY))
         await node.submit(transactions(2_000, payload=1), timeout_s=DEADLINE_S)
         with pytest.raises(NodeFailedError, match=f"{index_dir}: storage failed: .*too large") as e:
             await node.wait_ended()

@@ -98,6 +98,7 @@ def test_new_transaction_ids_differ():
     assert new_transaction_id() != new_transaction_id()
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")  # the child takes no lock
 @pytest.mark.parametrize("fork", [os.fork, ctypes.PyDLL(None).fork], ids=["hooks", "no hooks"])
 def test_a_forked_process_has_entropy_of_its_own(fork):
     """Otherwise it would repeat its parent's ids, and a new transaction would look like a retry."""
