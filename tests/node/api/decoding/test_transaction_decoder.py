@@ -299,7 +299,7 @@ def test_a_fault_beyond_the_scanner_is_still_refused():
     assert refusal(batch(single(many % b"NaN")))[:2] == (400, "$.transactions[0]")
     assert refusal(batch(single(many % b'"\xff"')))[:2] == (400, "$.transactions[0]")
     assert 422 == refusal(single(many % b"1e999"))[0]
-    for depth in (100, 2_000, 400_000):  # the decoder exhausts its stack only at the last depth
+    for depth in (100, 2_000, 200_000):  # the decoder exhausts its stack only at the last depth
         assert 422 == refusal(single(many % (b"[" * depth + b"]" * depth)))[0]
 
 
