@@ -1,6 +1,7 @@
 """The files that `bitnexus cluster` writes and the input that it refuses. No node runs."""
 
 import shutil
+import ssl
 import subprocess
 import tomllib
 from datetime import UTC, datetime, timedelta
@@ -11,7 +12,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from bitnexus.cluster.errors import ExitCode
-from bitnexus.cluster.new.authority import Authority, certified_hosts
+from bitnexus.cluster.new.authority import Authority, _handshake, certified_hosts
+from bitnexus.node.client.transport.connector import TrustStore
 from bitnexus.node.config import load_config
 from bitnexus.node.keys.identity import is_unused
 from tests.cluster.hosts import NAMESPACE, may_mount
@@ -223,6 +225,24 @@ def test_cluster_with_a_lax_authority_can_still_renew(tmp_path, monkeypatch):
         earlier_version.setattr(Authority, "check_handshake", lambda *_, **__: None)
         assert 0 == make(tmp_path / "ledger", *own).code
     assert 0 == run("cluster", "renew", tmp_path / "ledger", *own[2:], "--tls-san", "a").code
+
+
+@pytest.mark.parametrize("flaw", [{"without": ["usage"]}, {"without": ["key id"]}])
+def test_client_still_trusts_a_lax_authority_and_no_other(tmp_path, flaw):
+    _, ca_file, _, key_file = company_authority(tmp_path, **flaw)
+    (tmp_path / "node.pem").write_text(Authority.load(ca_file, key_file).certify("a", "a.test"))
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(tmp_path / "node.pem")
+    trust = TrustStore(ca_file)
+    _handshake(trust.context, server, "a.test")
+    trust.reload()
+    _handshake(trust.context, server, "a.test")
+    with pytest.raises(ssl.SSLCertVerificationError, match="mismatch"):
+        _handshake(trust.context, server, "b.test")
+    company_authority(tmp_path)
+    trust.reload()
+    with pytest.raises(ssl.SSLCertVerificationError):
+        _handshake(trust.context, server, "a.test")
 
 
 def test_renewal_fails_if_the_expiry_of_the_authority_prevents_an_extension(tmp_path, monkeypatch):

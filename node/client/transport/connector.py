@@ -82,7 +82,7 @@ class TrustStore:
         self._path = Path(plain_text(os.fspath(name))).absolute() if name else None
         self._reloaded: bytes | None = None
         try:
-            self.context = ssl.create_default_context(cafile=name)
+            self.context = _create_context(name)
         except OSError as error:
             named_by = "ca_file" if ca_file else TRUST_VARIABLE
             raise ValueError(f"{named_by}: {name}: {error.strerror}") from error
@@ -94,8 +94,20 @@ class TrustStore:
             if self._path is None or not self._path.is_file():
                 return
             if (content := self._path.read_bytes()) != self._reloaded:
-                self.context = ssl.create_default_context(cafile=self._path)
+                self.context = _create_context(self._path)
                 self._reloaded = content
+
+
+def _create_context(ca_file: str | Path | None) -> ssl.SSLContext:
+    """Return a context that verifies the chain and the host name. Raises OSError.
+
+    A running cluster may have a private CA without an extension that RFC 5280 requires, such as
+    keyUsage. Only the system's CAs must therefore pass OpenSSL's strict checks of form.
+    """
+    context = ssl.create_default_context(cafile=ca_file)
+    if ca_file is not None:
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
 
 
 class _Lookup:
