@@ -48,7 +48,7 @@ _NAME = re.compile(r"[a-z0-9-]{1,63}")
 # A host name, an IPv4 address or a bracketed IPv6 address, followed by a port. libzmq requires a
 # name to start with a letter or a digit.
 _ADDRESS = re.compile(r"(?:[A-Za-z0-9][A-Za-z0-9._-]*|\[([0-9A-Fa-f:.]+)\]):([0-9]{1,5})")
-_CREATED = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}\.[0-9]{6}Z")
+_CREATED = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T(?!24)[0-9]{2}:[0-9]{2}:[0-9]{2}\.[0-9]{6}Z")
 _PUBLIC_KEY_HEX = re.compile(rf"[0-9a-f]{{{2 * HASH_BYTES}}}")
 _MAX_PORT = 65_535
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

@@ -161,6 +161,7 @@ def put(path, value):
         ("$.name", float("nan"), "Expected `str`, got `float`"),
         ("$.created", None, "Expected `str`, got `null`"),
         ("$.created", "2025-01-31", "must be written as"),
+        ("$.created", "2025-01-31T24:00:00.000000Z", "must be written as"),
         ("$.created", "2025-01-31T12:00:00Z", "must be written as"),
         ("$.created", "2025-01-31T12:00:00.000001+00:00", "must be written as"),
         ("$.created", "2025-01-31T12:00:00.000001Z\n", "must be written as"),

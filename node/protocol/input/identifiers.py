@@ -30,6 +30,13 @@ _HASH_BYTES: Final = 32
 _STANDARD_UUID: Final = (
     r"(?ai)(urn:uuid:)?(\{)?[0-9a-f]{8}(-?)([0-9a-f]{4}\3){3}[0-9a-f]{12}(?(2)\})"
 )
+_ZEROS: Final = (
+    " 30 660 6f0 7c0 966 9e6 a66 ae6 b66 be6 c66 ce6 d66 de6 e50 ed0 f20 1040 1090 17e0 1810"
+    " 1946 19d0 1a80 1a90 1b50 1bb0 1c40 1c50 a620 a8d0 a900 a9d0 a9f0 aa50 abf0 ff10 104a0"
+    " 10d30 11066 110f0 11136 111d0 112f0 11450 114d0 11650 116c0 11730 118e0 11950 11c50 11d50"
+    " 11da0 16a60 16ac0 16b50 1d7ce 1d7d8 1d7e2 1d7ec 1d7f6 1e140 1e2f0 1e950 1fbf0"
+)
+"""The code point of the zero of each set of decimal digits in Unicode 14, in hex."""
 _MAX_WARNINGS: Final = 10
 _warned_ids: Final[set[str]] = set()
 
@@ -135,7 +142,7 @@ def to_hash(value: object) -> bytes:
 
 
 def _spelled_uuid(text: str) -> UUID | None:
-    """Parse text as `UUID` does in Python 3.11. A stricter Python must not change any id."""
+    """Parse text as `UUID` does in Python 3.11. Another Python must not change any id."""
     if len(text) < _UUID_DIGITS:
         return None
     if len(text) == _UUID_CHARACTERS:
@@ -144,7 +151,15 @@ def _spelled_uuid(text: str) -> UUID | None:
         except msgspec.ValidationError:
             pass
     digits = text.replace("urn:", "").replace("uuid:", "").strip("{}").replace("-", "")
-    if len(digits) == _UUID_DIGITS:
+    if len(digits) == _UUID_DIGITS and not _has_newer_digit(digits):
         with suppress(ValueError):
             return UUID(int=int(digits, 16))
     return None
+
+
+def _has_newer_digit(text: str) -> bool:
+    """Return whether `text` has a digit that `int` reads, but that Unicode 14 lacks."""
+    if text.isascii():
+        return False
+    zeros = {f"{ord(char) - int(char):x}" for char in text if char.isdecimal()}
+    return not zeros.issubset(_ZEROS.split())

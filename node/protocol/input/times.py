@@ -18,7 +18,8 @@ By = Literal["time", "date"]
 FORM: Final = "a day such as 2026-12-20 (UTC), or an RFC 3339 time such as 2026-12-20T14:30:00Z"
 _DAY: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 _TIME: Final = re.compile(
-    _DAY.pattern + r"T[0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]{1,9})?(?:Z|[+-][0-9]{2}:[0-9]{2})",
+    # RFC 3339 has no hour 24, which `fromisoformat` reads as the next day.
+    _DAY.pattern + r"T(?!24)[0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]{1,9})?(?:Z|[+-][0-9]{2}:[0-9]{2})",
     re.IGNORECASE,
 )
 _EPOCH: Final = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
