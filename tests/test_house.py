@@ -53,6 +53,7 @@ RULES: list[Callable[[Source], list[str]]] = [
     house_rules.opening_docstring,
     house_rules.lengths,
     house_rules.broad_catches,
+    house_rules.silent_path_checks,
     house_rules.bare_suppressions,
     house_rules.spelled_alarm_codes,
 ]
@@ -268,6 +269,8 @@ PLANTED = [
     ("node/api/routes.py", "def f():\n" + "    x = 1\n" * 60, "f has 61 lines; at most 60"),
     ("node/api/routes.py", "def f():\n" + "    x = 1\n" * 59, None),
     ("tests/a.py", "def f():\n" + "    x = 1\n" * 60, None),
+    ("node/api/routes.py", "x = file.exists()", "Path.exists hides errors"),
+    ("node/api/routes.py", "x = exists(file)", None),
 ]
 
 

@@ -16,6 +16,7 @@ from bitnexus.consensus.membership.members import Genesis, dump_genesis, genesis
 from bitnexus.node.config import GENESIS_FILE
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 from bitnexus.node.recovery.repository.repository import open_repository
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from bitnexus.cluster.kubernetes.pod import Pod
@@ -26,7 +27,7 @@ def describe(pod: Pod) -> Response:
     claim = pod.claim.uid
     reason = prepare_volume(pod, claim)
     for directory in (pod.data_dir, pod.joining_dir(claim)):
-        if (file := directory / GENESIS_FILE).exists():
+        if exists(file := directory / GENESIS_FILE):
             return Response(genesis=file.read_text(encoding="utf-8"))
     if not pod.is_trusted(claim):
         raise CommandError(str(reason), ExitCode.REFUSED)

@@ -20,6 +20,7 @@ from bitnexus.node.recovery.bootstrap import load_bootstrap
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.storage.lmdb.environment import has_environment
+from bitnexus.storage.paths import exists
 
 POLL_S: Final = 1.0
 _HOLD_FILE: Final = "hold"
@@ -65,9 +66,9 @@ def check() -> str | None:
 def prepare_volume(pod: Pod, claim: str) -> str | None:
     """Create or configure the data directory. Return why its key must not run, or None."""
     join = pod.release.command(f"join {pod.name}")
-    if pod.joining_dir(claim).exists():
+    if exists(pod.joining_dir(claim)):
         return f"a join has not finished. Repeat `{join}` with its options"
-    if not pod.data_dir.exists():
+    if not exists(pod.data_dir):
         pod.record_claim(claim)
         pod.create_node(pod.data_dir)
     pod.configure(pod.data_dir)
@@ -77,8 +78,8 @@ def prepare_volume(pod: Pod, claim: str) -> str | None:
             f"`{join} --replace --adopt`. For a volume that was only moved, see "
             "docs/operate/kubernetes.md"
         )
-    if not (pod.data_dir / GENESIS_FILE).exists():
-        if not (genesis := pod.config_dir / GENESIS_FILE).exists():
+    if not exists(pod.data_dir / GENESIS_FILE):
+        if not exists(genesis := pod.config_dir / GENESIS_FILE):
             init = pod.release.command("init")
             return f"no ledger exists yet. Run `{init}`, or wait for its ConfigMap"
         write_atomically(pod.data_dir / GENESIS_FILE, genesis.read_text(encoding="utf-8"))
@@ -101,7 +102,7 @@ def confirm_hold(pod: Pod) -> str | None:
 def trust(pod: Pod, claim: str, hold: str | None = None) -> bool:
     """Let the volume's key run under `claim`, and cancel a join. Return whether that is new."""
     joining = pod.joining_dir(claim if pod.release.claim_check else "")
-    has_key = (pod.data_dir / IDENTITY_FILE).exists()
+    has_key = exists(pod.data_dir / IDENTITY_FILE)
     if not (has_key and has_environment(pod.data_dir / CHAIN_DIRECTORY)):
         join = pod.release.command(f"join {pod.name}")
         raise CommandError(
@@ -109,15 +110,15 @@ def trust(pod: Pod, claim: str, hold: str | None = None) -> bool:
             ExitCode.REFUSED,
         )
     record = pod.volume / _HOLD_FILE
-    if hold is not None and not (record.exists() and record.read_bytes() == hold.encode()):
+    if hold is not None and not (exists(record) and record.read_bytes() == hold.encode()):
         join = pod.release.command(f"join {pod.name} --replace --adopt")
         raise CommandError(
             "the volume has no record of its hold, so it was reverted or `hold` did not finish. "
             f"Its key must not run after a revert. Run `{join}`, or see docs/operate/kubernetes.md",
             ExitCode.REFUSED,
         )
-    changed = joining.exists() or not pod.is_trusted(claim)
-    if joining.exists():
+    changed = exists(joining) or not pod.is_trusted(claim)
+    if exists(joining):
         pod.discard(joining)
     pod.record_claim(claim)
     return changed

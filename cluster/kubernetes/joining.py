@@ -32,6 +32,7 @@ from bitnexus.node.config import (
 from bitnexus.node.keys.identity import is_unused
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 from bitnexus.node.system.files.folder_lock import DirectoryLock
+from bitnexus.storage.paths import entries, exists
 
 if TYPE_CHECKING:
     from bitnexus.cluster.kubernetes.messages import Join
@@ -52,21 +53,21 @@ def join(pod: Pod, request: Join) -> bool:
     is_current = may_start and (not pod.is_held or is_unused(pod.data_dir / IDENTITY_FILE))
     if is_current and not pod.may_be_reverted(pod.data_dir) and listed == _key_in(pod.data_dir):
         return False
-    if request.adopts and not (new.exists() or (pod.data_dir / CHAIN_DIRECTORY).exists()):
+    if request.adopts and not (exists(new) or exists(pod.data_dir / CHAIN_DIRECTORY)):
         raise CommandError(
             "the volume has no chain to adopt. Restore the snapshot, or omit --adopt",
             ExitCode.REFUSED,
         )
-    is_stale = new.exists() and pod.may_be_reverted(new)
-    if is_stale or not new.exists() or listed != _key_in(new):
+    is_stale = exists(new) and pod.may_be_reverted(new)
+    if is_stale or not exists(new) or listed != _key_in(new):
         if listed is not None and not request.replaces:
             raise CommandError(
                 "a member has this pod's name. Pass --replace to remove its key permanently",
                 ExitCode.ALREADY_THERE,
             )
-        if is_stale and not (pod.data_dir / IDENTITY_FILE).exists():
+        if is_stale and not exists(pod.data_dir / IDENTITY_FILE):
             _install(pod, new, claim)  # it may have adopted the chain, so it becomes the donor
-        if not (has_adopted := (new / CHAIN_DIRECTORY).exists()):
+        if not (has_adopted := exists(new / CHAIN_DIRECTORY)):
             _create(pod, new, cluster)
         if request.adopts or has_adopted:
             _adopt(pod, new, urls[0], tail)
@@ -83,7 +84,7 @@ def join(pod: Pod, request: Join) -> bool:
 
 def _install(pod: Pod, new: Path, claim: str) -> None:
     """Make the joining node the pod's data directory."""
-    if pod.data_dir.exists():
+    if exists(pod.data_dir):
         _retire(pod)
     pod.record_claim(claim)
     move(new, pod.data_dir)
@@ -119,7 +120,7 @@ def _urls_with_leader_first(pod: Pod) -> list[str]:
 
 def _expected_cluster_id(pod: Pod) -> str | None:
     file = pod.config_dir / GENESIS_FILE
-    return cluster_id(load_genesis(file.read_text(encoding="utf-8"))) if file.exists() else None
+    return cluster_id(load_genesis(file.read_text(encoding="utf-8"))) if exists(file) else None
 
 
 def _key_in(directory: Path) -> str:
@@ -128,7 +129,7 @@ def _key_in(directory: Path) -> str:
 
 def _create(pod: Pod, new: Path, cluster: Introduction) -> None:
     """Create the joining node. The node of an earlier attempt may predate a forced recovery."""
-    if new.exists():
+    if exists(new):
         pod.discard(new)
     others = tuple(one for one in cluster.invitation.members if one.name != pod.name)
     pod.create_node(new, Introduction(cluster.genesis, replace(cluster.invitation, members=others)))
@@ -136,7 +137,7 @@ def _create(pod: Pod, new: Path, cluster: Introduction) -> None:
 
 def _adopt(pod: Pod, new: Path, url: str, tail: Path | None) -> None:
     adopt(load_config(new), load_config(pod.data_dir), [url], save_tail=tail, timeout_s=TIMEOUT_S)
-    if tail is not None and tail.exists():
+    if tail is not None and exists(tail):
         print_note(f"reconcile the transactions in {tail} of {pod.name}")
 
 
@@ -144,7 +145,7 @@ def _retire(pod: Pod) -> None:
     """Delete the old key. Keep its chain, which may have the last copy of a payment."""
     with DirectoryLock(pod.data_dir / LOCK_FILE):
         (pod.data_dir / IDENTITY_FILE).unlink(missing_ok=True)
-        if not any(pod.data_dir.glob(f"{CHAIN_DIRECTORY}*")):
+        if not entries(pod.data_dir, f"{CHAIN_DIRECTORY}*"):
             pod.discard(pod.data_dir)
             return
         retired = pod.volume / f"retired-{time.time_ns()}"

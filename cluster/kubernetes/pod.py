@@ -23,6 +23,7 @@ from bitnexus.cluster.new.node import Introduction, NewNode, init_node
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config, read_toml
 from bitnexus.node.system.files.directory_sync import sync_directory
 from bitnexus.node.system.files.staged import write_atomically
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -124,7 +125,7 @@ class Pod:
         Such a key may have run even if it is marked as unused, because a revert restores the mark.
         """
         file = directory / _CREATOR_FILE
-        return self.is_held and not (file.exists() and file.read_bytes() == self.uid.encode())
+        return self.is_held and not (exists(file) and file.read_bytes() == self.uid.encode())
 
     def joining_dir(self, claim: str) -> Path:
         """Return the directory of an unfinished join. A copy under another claim never resumes."""
@@ -203,13 +204,13 @@ class Pod:
 
     def _scratch_dir(self) -> Path:
         """Return an unused path, after deleting the files of an interrupted step."""
-        if (scratch := self.volume / "scratch").exists():
+        if exists(scratch := self.volume / "scratch"):
             shutil.rmtree(scratch)
         return scratch
 
     def _recorded_uids(self) -> list[str]:
         file = self.volume / CLAIM_FILE
-        return file.read_text(encoding="ascii", errors="replace").split() if file.exists() else []
+        return file.read_text(encoding="ascii", errors="replace").split() if exists(file) else []
 
     def _request_claim(self) -> Claim:
         claim = f"volume-{self.name}"

@@ -25,6 +25,7 @@ from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.account_types import DeclinedError
 from bitnexus.node.protocol.errors import LedgerClientError
 from bitnexus.node.protocol.input.account_requests import NewPosting, NewTransfer
+from bitnexus.storage.paths import exists, is_dir
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -59,7 +60,7 @@ _SELLERS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
 
 def check_directory(data_dir: Path) -> None:
     """Raise ClusterError if a directory holds other data, which invented transfers would spoil."""
-    if data_dir.is_dir() and any(data_dir.iterdir()) and not (data_dir / MARKER_FILE).exists():
+    if is_dir(data_dir) and any(data_dir.iterdir()) and not exists(data_dir / MARKER_FILE):
         raise ClusterError(
             f"--demo needs a new ledger, but {data_dir} is not empty. Pass another --data-dir",
             ExitCode.FOLDER_FOREIGN,
@@ -89,7 +90,7 @@ async def _resume(ledger: LedgerClient, marker: Path) -> Market:
     if not is_filled:
         await _fill(ledger, last_day)
         await asyncio.to_thread(marker.write_text, f"{last_day}\n{_FILLED}\n", encoding="ascii")
-    if not (statement := marker.with_name(STATEMENT_FILE)).exists():
+    if not exists(statement := marker.with_name(STATEMENT_FILE)):
         await asyncio.to_thread(statement.write_bytes, await bank_statement(ledger, last_day))
     market = Market(Random())
     market.cents.update({one.account: _cents(one.available) async for one in ledger.accounts()})
@@ -212,7 +213,7 @@ class Market:
 
 def _read_marker(marker: Path) -> tuple[dt.date, bool]:
     """Return the last day of the year and whether it is recorded. Create a missing marker file."""
-    if not marker.exists():
+    if not exists(marker):
         marker.write_text(f"{_today()}\n", encoding="ascii")
     try:
         day, _, rest = marker.read_text(encoding="ascii").partition("\n")

@@ -45,6 +45,7 @@ from bitnexus.cluster.local.process import (
     signal_child,
     wait_for_event,
 )
+from bitnexus.storage.paths import exists, is_dir
 
 if TYPE_CHECKING:
     from asyncio.subprocess import Process
@@ -137,7 +138,7 @@ def account_for(cluster: Path, name: str) -> Account:
     A non-root process uses its own account. Root uses the owner of `cluster`, or the user `name` if
     the data is new or owned by root.
     """
-    owner = cluster.stat() if cluster.exists() else None
+    owner = cluster.stat() if exists(cluster) else None
     uid = os.geteuid()
     if uid != 0:
         if owner is not None and owner.st_uid != uid:
@@ -179,7 +180,7 @@ def find_programs() -> Path:
     spec = importlib.util.find_spec(_WHEEL)
     for location in (spec.submodule_search_locations or []) if spec is not None else []:
         programs = Path(location) / f"pginstall{POSTGRES_MAJOR}" / "bin"
-        if (programs / "postgres").exists():
+        if exists(programs / "postgres"):
             return programs
     raise PostgresMissingError
 
@@ -218,7 +219,7 @@ class RunDirectory:
             path = Path(tempfile.mkdtemp(prefix=_RUN_DIRECTORY_PREFIX, dir=base))
             descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             fcntl.flock(descriptor, fcntl.LOCK_EX)
-            if path.exists():
+            if exists(path):
                 return cls(path, descriptor)
             os.close(descriptor)
 
@@ -257,7 +258,7 @@ def copy_programs(programs: Path, target: Path) -> Path:
         installation / "share/postgresql",
         libraries,
     ):
-        if directory.exists():
+        if exists(directory):
             place = target / directory.relative_to(package.parent)
             shutil.copytree(directory, place, ignore=only_for_builds)
     copied = target / programs.relative_to(package.parent)
@@ -273,7 +274,7 @@ def copy_programs(programs: Path, target: Path) -> Path:
 
 def _is_open(directory: Path) -> bool:
     """Return True if all users can reach the directory and execute programs in it."""
-    if not directory.is_dir() or os.statvfs(directory).f_flag & os.ST_NOEXEC:
+    if not is_dir(directory) or os.statvfs(directory).f_flag & os.ST_NOEXEC:
         return False
     real = directory.resolve()
     return all(parent.stat().st_mode & 0o001 for parent in (real, *real.parents))
@@ -408,7 +409,7 @@ class EmbeddedPostgres:
         self._find_programs(account)
         rotate_log(self._log)
         self._set_aside_other_version()
-        if not self._cluster.exists():
+        if not exists(self._cluster):
             _check_user_name(account)
             await self._make_cluster(lock, account)
         # Remove the files left by kill -9. The pid in them may have been reused.
@@ -504,7 +505,7 @@ class EmbeddedPostgres:
 
     def _set_aside_other_version(self) -> None:
         """Move aside data from another major version, which this server cannot read."""
-        if not self._cluster.exists():
+        if not exists(self._cluster):
             return
         version = (self._cluster / "PG_VERSION").read_text(encoding="utf-8").strip()
         if version == str(POSTGRES_MAJOR):
@@ -515,7 +516,7 @@ class EmbeddedPostgres:
             )
         name = f"cluster.postgresql-{version}"
         names = chain([name], (f"{name}.{number}" for number in count(1)))
-        aside = next(path for path in map(self._data_dir.joinpath, names) if not path.exists())
+        aside = next(path for path in map(self._data_dir.joinpath, names) if not exists(path))
         self._cluster.rename(aside)
         self._report(
             f"PostgreSQL {POSTGRES_MAJOR} cannot read the data of PostgreSQL {version}: the chain "

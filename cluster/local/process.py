@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.local.child import launcher
 from bitnexus.node.system.aio.hangup import on_hangup
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Coroutine, Sequence
@@ -250,7 +251,7 @@ def describe_exit(code: int) -> str:
 
 def rotate_log(log: Path, *, only_above_bytes: int = 0) -> None:
     """Rotate a log to `log.1` if it exceeds `only_above_bytes`. The oldest log is deleted."""
-    if log.exists() and log.stat().st_size > only_above_bytes:
+    if exists(log) and log.stat().st_size > only_above_bytes:
         RotatingFileHandler(log, backupCount=_KEPT_LOGS, delay=True).doRollover()
 
 

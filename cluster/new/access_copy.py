@@ -17,6 +17,7 @@ from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import reading
 from bitnexus.node.config import split_address
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
+from bitnexus.storage.paths import in_subdirectories
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -85,7 +86,7 @@ def expand_targets(file: Path, templates: Iterable[str]) -> list[str]:
         if "{name}" not in template and "{host}" not in template:
             targets.append(template)
             continue
-        member_files = sorted(file.parent.glob(f"*/{MEMBER_FILE}"))
+        member_files = in_subdirectories(file.parent, MEMBER_FILE)
         if not member_files:
             detail = (
                 f"--copy-to: {{name}} and {{host}} need the node directories from `bitnexus cluster"

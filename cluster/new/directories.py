@@ -49,6 +49,7 @@ from bitnexus.node.protocol.rights import ALL_RIGHTS
 from bitnexus.node.recovery.bootstrap import JOIN_FILE, MEMBER_FILE, dump_invitation, dump_member
 from bitnexus.node.system.files.staged import staged_directory, write_atomically
 from bitnexus.node.system.listen_address import ALL_ADDRESSES
+from bitnexus.storage.paths import exists, in_subdirectories, is_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -212,7 +213,7 @@ def load_authority(directory: Path, key_file: Path | None) -> Authority:
     """
     _check_directory(directory)
     own = directory / AUTHORITY_KEY
-    if key_file is None and not own.exists():
+    if key_file is None and not exists(own):
         raise CommandError(f"{own} does not exist: pass the CA key with --ca-key", ExitCode.INPUT)
     return Authority.load(directory / CA_FILE, key_file or own)
 
@@ -224,7 +225,7 @@ def member_files(directory: Path) -> dict[Path, MemberFile]:
         CommandError: a file is invalid or unreadable.
     """
     found = {}
-    for file in sorted(directory.glob(f"*/{MEMBER_FILE}")):
+    for file in in_subdirectories(directory, MEMBER_FILE):
         with reading(file, "is not a valid member file: "):
             found[file.parent] = msgspec.json.decode(file.read_bytes(), type=MemberFile)
             split_address(found[file.parent].http)
@@ -235,7 +236,7 @@ def known_addresses(directory: Path) -> set[str]:
     """Return the HTTP addresses in the node directories and in client.sh. Raises CommandError."""
     addresses = {member.http for member in member_files(directory).values()}
     script = directory / CLIENT_SCRIPT
-    if script.exists():
+    if exists(script):
         with reading(script):
             addresses.update(_CLIENT_ADDRESS.findall(script.read_text(encoding="utf-8")))
     return addresses
@@ -255,7 +256,7 @@ def renew_certificates(
     """
     hosts, others = {}, []
     # This renewal completes a rotation on the nodes, so their ca.crt omits the old CA.
-    trusted = directory / (NEW_CA_FILE if (directory / NEW_CA_FILE).exists() else CA_FILE)
+    trusted = directory / (NEW_CA_FILE if exists(directory / NEW_CA_FILE) else CA_FILE)
     for place, member in member_files(directory).items():
         certificate = place / CERTIFICATE_FILE
         if not authority.has_signed(certificate):
@@ -308,7 +309,7 @@ def replace_authority(directory: Path, *, may_discard: bool) -> list[str]:
 
 def _refuse_discarding(directory: Path, places: Iterable[Path]) -> None:
     """Raise CommandError if a new CA would discard keys that the operator still needs."""
-    if (directory / NEW_CA_FILE).exists():
+    if exists(directory / NEW_CA_FILE):
         raise CommandError(
             f"{directory / NEW_CA_FILE} exists, so a rotation is unfinished, and clients may "
             "already trust its CA. Finish it with `bitnexus cluster renew` and "
@@ -325,7 +326,7 @@ def _refuse_discarding(directory: Path, places: Iterable[Path]) -> None:
 
 
 def _check_directory(directory: Path) -> None:
-    if not (directory / CA_FILE).is_file() or not (directory / GENESIS_FILE).is_file():
+    if not is_file(directory / CA_FILE) or not is_file(directory / GENESIS_FILE):
         detail = f"{directory} is not a directory created by `bitnexus cluster new`"
         raise CommandError(detail, ExitCode.FOLDER_FOREIGN)
 

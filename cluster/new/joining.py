@@ -23,6 +23,7 @@ from bitnexus.cluster.offline.restore import Source, refuse_other_cluster
 from bitnexus.node.client.environment import TOKEN_VARIABLE
 from bitnexus.node.config import GENESIS_FILE, join_address, split_address
 from bitnexus.node.protocol.outcomes import MemberState
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -103,11 +104,11 @@ def _is_silent(member: Member, cluster: Introduction) -> bool:
 
 
 def _default_name(directory: Path, members: Sequence[Member], lost: Member | None) -> str:
-    if lost is not None and not (directory / lost.name).exists():
+    if lost is not None and not exists(directory / lost.name):
         return lost.name
     taken = {one.name for one in members}
     names = (f"node{number}" for number in count(1))
-    return next(name for name in names if name not in taken and not (directory / name).exists())
+    return next(name for name in names if name not in taken and not exists(directory / name))
 
 
 def _ask_cluster(directory: Path, source: Source | None) -> tuple[Introduction, AccessFile | None]:
@@ -116,7 +117,7 @@ def _ask_cluster(directory: Path, source: Source | None) -> tuple[Introduction, 
     The file comes first, because the variable may hold a weaker token, or that of another cluster.
     """
     file, personal = directory / TOKEN_FILE, os.environ.get(TOKEN_VARIABLE, "")
-    if file.exists() or not personal:
+    if exists(file) or not personal:
         with naming(file):
             token = file.read_text(encoding="utf-8").strip()
         try:

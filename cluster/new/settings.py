@@ -9,6 +9,7 @@ import msgspec
 from bitnexus.node.config import NODE_FILE, NodeConfig, read_toml
 from bitnexus.node.protocol.outcomes import MemberState
 from bitnexus.node.runtime.shared_settings import COMPARED, INHERITED, without_secrets
+from bitnexus.storage.paths import in_subdirectories
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -34,7 +35,7 @@ def inherited_settings(
     )
     reported = [one.settings for one in members if one.settings is not None]
     running = {key: value for one in reported for key, value in one.items()}
-    files = [] if directory is None else sorted(directory.glob(f"*/{NODE_FILE}"))
+    files = [] if directory is None else in_subdirectories(directory, NODE_FILE)
     is_complete = bool(reported)
     local = [read_toml(file) for file in files if not is_complete or "postgres_dsn" in running]
     if is_complete:  # the leader may be the one node that lacks the setting

@@ -55,6 +55,7 @@ from bitnexus.storage.index.inherited import (
 )
 from bitnexus.storage.index.store import IndexStore
 from bitnexus.storage.lmdb.environment import has_environment, verify_pages
+from bitnexus.storage.paths import exists, is_symlink
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -126,7 +127,7 @@ class Adoption:
         self._new, self._donor = new, donor
         self.bootstrap = load_bootstrap(new)
         self._secret = self.bootstrap.identity.index_secret
-        self._is_moved = new.chain_dir.exists()
+        self._is_moved = exists(new.chain_dir)
         if detail := self._refusal():
             raise CommandError(f"{detail}. Nothing was changed", ExitCode.REFUSED)
 
@@ -198,7 +199,7 @@ class Adoption:
             if self.deletes_key:
                 donor.identity_file.unlink(missing_ok=True)
             _rename(donor.chain_dir, new.chain_dir)
-        if record.exists():  # an index without its chain would raise INDEXAHEAD
+        if exists(record):  # an index without its chain would raise INDEXAHEAD
             remove_snapshot(donor.index_dir / SNAPSHOT_FILE)  # no audit checks its balances
             _rename(donor.index_dir, new.index_dir)
 
@@ -214,13 +215,13 @@ class Adoption:
                 f"{new.data_dir} is not a joining node that has never started. Create one with "
                 "`bitnexus cluster add` or `bitnexus node init --join`"
             )
-        if donor.chain_dir.exists() and (self._is_moved or new.index_dir.exists()):
+        if exists(donor.chain_dir) and (self._is_moved or exists(new.index_dir)):
             return f"{new.data_dir} already has a chain or an index"
         if not (self._is_moved or has_environment(donor.chain_dir)):
             return f"{donor.data_dir} has no chain. Pass a data directory in which a node has run"
         if alarms := load_alarms(donor.data_dir):
             return f"{donor.name} reported {alarms[0]}. Use the files of another member"
-        if (suspect := donor.data_dir / SUSPECT_FILE).exists():
+        if exists(suspect := donor.data_dir / SUSPECT_FILE):
             return f"{suspect} marks the chain as damaged. Use the files of another member"
         return _why_immovable(donor, new.data_dir)
 
@@ -246,7 +247,7 @@ def _why_immovable(donor: NodeConfig, target: Path) -> str:
     """Return why the donor's stores cannot be renamed into `target`, or an empty string."""
     for store in filter(has_environment, (donor.chain_dir, donor.index_dir)):
         file = store / "data.mdb"
-        if store.is_symlink() or file.is_symlink() or file.stat().st_nlink > 1:
+        if is_symlink(store) or is_symlink(file) or file.stat().st_nlink > 1:
             return f"{file} is linked to another path, where a node may use it. Make a real copy"
         if store.stat().st_dev != target.stat().st_dev:
             return f"{target} is not on the file system of {store}. Move it there first"
@@ -337,7 +338,7 @@ def _keep_tail(chain: ChainStore, last_index: int, file: Path | None) -> int:
                 stream.writelines(lines_of(block, What.TRANSACTIONS))
             stream.flush()
             os.fsync(stream)
-        if file.exists() and not filecmp.cmp(staged, file, shallow=False):
+        if exists(file) and not filecmp.cmp(staged, file, shallow=False):
             detail = f"--save-tail: {file} already exists with other content. Choose another file"
             raise CommandError(detail, ExitCode.ALREADY_THERE)
         staged.replace(file)

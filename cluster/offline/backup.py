@@ -30,6 +30,7 @@ from bitnexus.node.system.files.staged import staged_directory, write_atomically
 from bitnexus.storage.chain.sealers import check_signed
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import IndexUnusableError, StoreMissingError
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -84,7 +85,7 @@ class BackupManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 def is_backup(directory: Path) -> bool:
     """Return True if the directory has a manifest and no node configuration."""
-    return (directory / MANIFEST_FILE).exists() and not (directory / NODE_FILE).exists()
+    return exists(directory / MANIFEST_FILE) and not exists(directory / NODE_FILE)
 
 
 def open_to_read(directory: Path) -> ChainStore:

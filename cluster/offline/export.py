@@ -33,6 +33,7 @@ from bitnexus.cluster.offline.linked_chain import LinkedChain
 from bitnexus.cluster.offline.replay import DuplicateIdError, SeenIds
 from bitnexus.consensus.block import InvalidBlockError, is_format_switch
 from bitnexus.node.proofs.signed_head import HeadError, parse_head
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -120,9 +121,9 @@ def export(
         StorageError, OSError: the chain cannot be read or the file cannot be written.
     """
     path = proof_path(file)
-    if not may_resume and not file.exists() and path.exists():
+    if not may_resume and not exists(file) and exists(path):
         raise FileExistsError(None, None, str(path))
-    with file.open("r+b" if may_resume and file.exists() else "x+b") as stream:
+    with file.open("r+b" if may_resume and exists(file) else "x+b") as stream:
         try:
             fcntl.flock(stream, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:

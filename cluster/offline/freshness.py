@@ -21,6 +21,7 @@ from bitnexus.node.recovery.bootstrap import remembers
 from bitnexus.node.recovery.repository.divergence import has_transactions
 from bitnexus.node.system.files.chain_origin import is_copy
 from bitnexus.node.system.files.saved_alarms import load_alarms
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -38,7 +39,7 @@ def wait_until_current(chain: ChainStore, data_dir: Path) -> str | None:
 
     If the directory may lack committed blocks, return the reason instead. Raises StorageError.
     """
-    if is_backup(data_dir) or not (data_dir / LOCK_FILE).exists():
+    if is_backup(data_dir) or not exists(data_dir / LOCK_FILE):
         return None  # a backup or a restored directory, in which no node has run
     if not _is_locked(data_dir / LOCK_FILE):
         return None if _has_every_commit(chain, data_dir) else "the node is not running"

@@ -39,6 +39,7 @@ from bitnexus.node.system.files.staged import RESUMABLE
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError, StorageError
 from bitnexus.storage.lmdb.environment import has_environment
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -175,7 +176,7 @@ Source: TypeAlias = BackupSource | RepositorySource | PostgresSource
 def open_backup(directory: Path) -> BackupSource:
     """Check a backup's files against its manifest, and return it as a restore source."""
     with naming(directory):
-        if (directory / SEGMENTS).exists():
+        if exists(directory / SEGMENTS):
             raise BackupError(f"{directory} is a backup repository. Verify it with --repository")
         return BackupSource(directory, check_backup(directory))
 
@@ -185,8 +186,8 @@ def open_source(location: str, until: str | None = None) -> BackupSource | Repos
     limit = _parse_until(until)
     location = checked_location(location, option="--from-backup")
     with naming(Path(location)):
-        is_full = split_bucket(location) is None and not (Path(location) / SEGMENTS).exists()
-        if is_full and not Path(location).exists():
+        is_full = split_bucket(location) is None and not exists(Path(location) / SEGMENTS)
+        if is_full and not exists(Path(location)):
             raise BackupError(f"{location} is not a backup: it does not exist")
     if not is_full:
         return RepositorySource.select(open_repository(location), limit)
@@ -257,7 +258,7 @@ def restoring_chain(
         else:
             shutil.rmtree(kept, ignore_errors=True)
         raise
-    if index_dir.exists():
+    if exists(index_dir):
         index_dir.rename(path.with_name(INDEX_DIRECTORY))
     chain_dir.rename(path)
     shutil.rmtree(kept)

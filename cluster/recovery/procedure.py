@@ -57,6 +57,7 @@ from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError, StoreMissingError
 from bitnexus.storage.index.store import remove_index
 from bitnexus.storage.lmdb.environment import has_environment
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -229,7 +230,7 @@ def _check_alarms(data_dir: Path, *, defers: bool) -> None:
     for alarm in load_alarms(data_dir):
         warn(f"this recovery keeps the node's own chain, although it reported {alarm}")
     for file in (data_dir / ALARMS_DIRECTORY / AlarmCode.CORRUPT, data_dir / SUSPECT_FILE):
-        if defers and file.exists():
+        if defers and exists(file):
             raise RecoveryRefusedError(
                 f"--defer-audit would trust a chain that may be damaged, because {file} exists. "
                 "Omit the option to verify the whole chain"
@@ -262,7 +263,7 @@ def _own_chain(config: NodeConfig, genesis: Genesis, *, is_confirmed: bool) -> I
         raise CommandError(detail, ExitCode.CORRUPT) from error
     with closing(chain):
         cut = config.data_dir / CUT_FILE
-        if cut.exists() and cut.read_text() == chain.header(chain.last_index).hash.hex():
+        if exists(cut) and cut.read_text() == chain.header(chain.last_index).hash.hex():
             raise RecoveryRefusedError(
                 "`node init --until` has cut this chain, so its recovery would accept the tokens "
                 "that were revoked later. Pass --from-backup and --until to `cluster restore`, or "
@@ -309,7 +310,7 @@ def _restored_chain(
             if is_confirmed:
                 save_pending(config.data_dir, unaudited)
                 remove_index(config.index_dir)  # the index of the lost chain would raise INDEXAHEAD
-                if (building / INDEX_DIRECTORY).exists():
+                if exists(building / INDEX_DIRECTORY):
                     (building / INDEX_DIRECTORY).rename(config.index_dir)
 
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from bitnexus.node.config import IDENTITY_FILE, INDEX_DIRECTORY, NODE_FILE, ConfigError, load_config
 from bitnexus.node.keys.identity import IdentityError, load_identity
 from bitnexus.storage.index.store import IndexStore
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -29,7 +30,7 @@ def open_index(data_dir: Path, *, cluster_id: bytes, readonly: bool = True) -> I
 def read_secret(data_dir: Path) -> bytes | None:
     """Return the index's secret, or None if the node's key cannot be read."""
     try:
-        has_config = (data_dir / NODE_FILE).exists()
+        has_config = exists(data_dir / NODE_FILE)
         file = load_config(data_dir).identity_file if has_config else data_dir / IDENTITY_FILE
         return load_identity(file).index_secret
     except ConfigError, IdentityError:

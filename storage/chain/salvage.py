@@ -58,6 +58,7 @@ from bitnexus.storage.lmdb.environment import (
 from bitnexus.storage.lmdb.free_space import check_free
 from bitnexus.storage.lmdb.pages import LEAF, META_PAGE, PageFile
 from bitnexus.storage.lmdb.progress import reporting_progress
+from bitnexus.storage.paths import exists
 from bitnexus.storage.sorted_runs.runs import KEY_BYTES
 from bitnexus.storage.sorted_runs.temporary import TemporaryTable
 
@@ -440,9 +441,9 @@ def finish_rebuild(path: Path) -> None:
     later restored the damaged store, the durable state saved in the meantime would be lost.
     """
     building = path.with_name(path.name + BUILDING)
-    if not path.exists() and building.exists():
+    if not exists(path) and exists(building):
         building.rename(path)
-    if path.exists():
+    if exists(path):
         sync_directory(path.parent)
 
 

@@ -68,6 +68,7 @@ from bitnexus.storage.lmdb.environment import (
     is_damage,
 )
 from bitnexus.storage.lmdb.free_space import check_free
+from bitnexus.storage.paths import is_dir, is_symlink
 from bitnexus.storage.sorted_runs.columns import bytes_of, in_order
 from bitnexus.storage.sorted_runs.merging import RunWriter, reject_duplicates
 from bitnexus.storage.sorted_runs.names import NameWriter
@@ -658,7 +659,7 @@ def remove_index(path: Path) -> None:
     A link's target stays, because it may hold other files, or the index of a copied node.
     """
     try:
-        if path.is_dir() and not path.is_symlink():
+        if is_dir(path) and not is_symlink(path):
             shutil.rmtree(path)
         else:
             path.unlink(missing_ok=True)

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.local.process import send_signal
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -158,7 +159,7 @@ def lose_unsynced(data_dir: Path, random: Random) -> int:
         raw, data = log.read_bytes(), log.with_suffix("")
         log.unlink()
         records = list(_RECORD.iter_unpack(raw[: len(raw) - len(raw) % _RECORD.size]))
-        if not records or not data.exists():  # the node may have been deleting the store
+        if not records or not exists(data):  # the node may have been deleting the store
             continue
         versions: dict[int, list[bytes]] = {}
         for offset, _, page in records:

@@ -31,6 +31,7 @@ from bitnexus.node.client.errors import LedgerClientError, UnavailableError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import ConfigError, load_config
 from bitnexus.node.keys.identity import IdentityError, load_identity
+from bitnexus.storage.paths import is_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -150,7 +151,7 @@ def export_command(*, options: ExportOptions) -> None:
     except FileExistsError as error:
         there = error.filename or output
         detail = f"{there} already exists and was not changed"
-        if Path(there).is_file():
+        if is_file(Path(there)):
             detail += ". Use --resume to continue it"
         raise CommandError(detail, ExitCode.ALREADY_THERE) from error
     except OSError as error:  # a failed write has no file name

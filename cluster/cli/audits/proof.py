@@ -52,6 +52,7 @@ from bitnexus.node.proofs.verify import MAX_PROOF_BYTES, ProofError, format_of, 
 from bitnexus.node.protocol.public_keys import to_public_key
 from bitnexus.node.system.files.text import decode_text
 from bitnexus.node.system.printable import printable
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from bitnexus.cluster.cli.proof_report import OnEntry
@@ -331,7 +332,7 @@ def _not_a_proof(file: Path, raw: bytes, stated: str | None) -> str | None:
         if not stated.startswith("bitnexus-export/"):
             return None
         return "it belongs to an export. Pass the export to `bitnexus verify --export`"
-    if proof_path(file).exists():
+    if exists(proof_path(file)):
         return "it is an export. Pass it to `bitnexus verify --export`"
     if file.suffix.lower() in {".csv", ".xlsx"}:
         return "a report contains no proof. Save a proof with `bitnexus statement --proof FILE`"

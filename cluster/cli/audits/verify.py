@@ -69,6 +69,7 @@ from bitnexus.storage.errors import (
     StorageError,
     StoreMissingError,
 )
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -237,7 +238,7 @@ def verify_directory(
     head = None
     if is_backup(data_dir):
         head = open_backup(data_dir).head
-    if genesis_file is None and (data_dir / NODE_FILE).exists():
+    if genesis_file is None and exists(data_dir / NODE_FILE):
         genesis_file = load_config(data_dir).genesis_file
     genesis = read_genesis(genesis_file or data_dir / GENESIS_FILE)
     where = str(data_dir / CHAIN_DIRECTORY)
@@ -245,7 +246,7 @@ def verify_directory(
         chain = open_to_read(data_dir)
     except StoreMissingError as error:
         detail = f"{data_dir} contains no chain: its node has never run"
-        if (data_dir / "cluster.toml").exists():
+        if exists(data_dir / "cluster.toml"):
             detail = f"{data_dir} contains a whole cluster: specify a node, as in {data_dir}/node1"
         raise CommandError(detail, ExitCode.CONFIG) from error
     except (DamagedBlockError, DamagedStoreError) as error:

@@ -34,6 +34,7 @@ from bitnexus.node.system.files.directory_sync import sync_directory
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.files.staged import staged_directory
 from bitnexus.node.system.log import configure_log
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     import socket
@@ -225,5 +226,5 @@ def _log_facts(witness: Witness, origin: str) -> dict[str, object]:
         "size": 0 if latest is None else latest.head.size,
         "root": None if latest is None else latest.head.root.hex(),
         "cosigned_at": time_text(own[0].timestamp_us) if own else None,
-        "fork": str(fork) if fork.exists() else None,
+        "fork": str(fork) if exists(fork) else None,
     }

@@ -63,6 +63,7 @@ from bitnexus.node.runtime.shared_settings import COMPARED, COPY_SETTINGS, INHER
 from bitnexus.storage.errors import StorageError, StorageFailedError
 from bitnexus.storage.lmdb.environment import has_environment
 from bitnexus.storage.lmdb.free_space import free_bytes_at
+from bitnexus.storage.paths import exists, in_subdirectories
 from bitnexus.storage.sorted_runs.runs import DEFAULT_FILTER_BYTES
 
 if TYPE_CHECKING:
@@ -151,9 +152,9 @@ def examine(data_dir: Path, *, timeout_s: float) -> list[CheckResult]:
 
 def _directory_hint(data_dir: Path) -> str:
     """Return a hint if the path is not a node's data directory, such as a local cluster's root."""
-    if (data_dir / NODE_FILE).exists():
+    if exists(data_dir / NODE_FILE):
         return ""
-    below = sorted(data_dir.glob(f"*/{NODE_FILE}"))
+    below = in_subdirectories(data_dir, NODE_FILE)
     example = f", such as {below[0].parent}" if below else ""
     return f"; specify a node's data directory{example}"
 

@@ -17,6 +17,7 @@ from bitnexus.cluster.output import print_result, warn
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.keys.identity import create_key, load_identity
 from bitnexus.node.protocol.shapes import Cluster
+from bitnexus.storage.paths import exists
 
 
 @with_options(timeout=30.0)
@@ -82,7 +83,7 @@ def recovery_key(
 
     Keep the file offline. A chain of format 1 needs `bitnexus cluster upgrade` first.
     """
-    existing = load_identity(file).public_key if file.exists() else None
+    existing = load_identity(file).public_key if exists(file) else None
     registered = None if replace and existing is None else _current_status(nodes).recovery_key
     is_registered = existing is not None and registered == existing.hex()
     if registered is not None and not (replace or is_registered):

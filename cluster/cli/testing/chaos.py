@@ -61,6 +61,7 @@ from bitnexus.cluster.output import print_result, print_table, write_json
 from bitnexus.node.client.environment import clear_pins
 from bitnexus.node.system.files.staged import names_in
 from bitnexus.node.system.standard_streams import discard_closed_output
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from bitnexus.cluster.chaos.journal import Journal
@@ -368,7 +369,7 @@ def _output_directory(chosen: Path | None, scenario: Scenario) -> Path:
     """Create the output directory: `chosen`, or the first unused name based on the scenario."""
     name = f"chaos-{scenario.name}-{scenario.seed}"
     candidates = chain([name], (f"{name}-{number}" for number in count(2)))
-    out = chosen or next(path for path in map(Path, candidates) if not path.exists())
+    out = chosen or next(path for path in map(Path, candidates) if not exists(path))
     try:
         out.mkdir(parents=True, exist_ok=True)
         has_content = bool(names_in(out))

@@ -36,6 +36,7 @@ from bitnexus.node.proofs.signed_head import (
 from bitnexus.node.proofs.witness.protocol import FORK_FORMAT, SIZE_TYPE, Fork, decode_submission
 from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.node.system.log import get_logger
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -141,7 +142,7 @@ class Witness:
 
     def _keep_fork(self, latest: SignedHead, other: SignedHead) -> None:
         file = self.fork_file(other.head.origin)
-        if not file.exists():
+        if not exists(file):
             fork = Fork(FORK_FORMAT, (latest.note, self._trusted_note(other)))
             write_atomically(file, msgspec.json.encode(fork).decode() + "\n")
             _log.error("fork", origin=other.head.origin, size=other.head.size, evidence=str(file))

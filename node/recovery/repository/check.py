@@ -32,6 +32,7 @@ from bitnexus.node.recovery.repository.writer import append_blocks
 from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.storage.chain.sealers import check_signed
 from bitnexus.storage.errors import DamagedBlockError
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -99,7 +100,7 @@ def require_new(repository: Repository, data_dir: Path) -> None:
     recovery cannot distinguish from the real repository.
     """
     file = progress_file(data_dir, repository.location)
-    if isinstance(repository.objects, DirectoryObjects) and file.exists():
+    if isinstance(repository.objects, DirectoryObjects) and exists(file):
         raise RepositoryUnavailableError(
             f"{repository.location} had blocks, and is now empty. Mount its volume. If the "
             f"repository is lost, delete {file} to start a new repository there"

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
 from bitnexus.node.system.files.directory_sync import sync_directory
 from bitnexus.node.system.files.staged import PARTIAL_SUFFIX, names_in
+from bitnexus.storage.paths import exists, is_dir, is_file, is_symlink
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -59,7 +60,7 @@ class DirectoryObjects:
             try:
                 entries = sorted(names_in(self._root / directory))
             except FileNotFoundError:
-                if (self._root / directory).is_symlink():  # its volume may not be mounted
+                if is_symlink(self._root / directory):  # its volume may not be mounted
                     raise
                 return
             for entry in entries:
@@ -68,7 +69,7 @@ class DirectoryObjects:
                     continue
                 path = self._root / name
                 # An entry that cannot be inspected may be a directory, whose listing then fails.
-                if path.is_dir() or not (path.suffix or path.is_file()):
+                if is_dir(path) or not (path.suffix or is_file(path)):
                     yield from self.names(name, after)
                 elif not entry.endswith(PARTIAL_SUFFIX):
                     yield name
@@ -80,7 +81,7 @@ class DirectoryObjects:
                 with (self._root / name).open("rb") as file:
                     return file.read(min(os.fstat(file.fileno()).st_size, MAX_OBJECT_BYTES + 1))
             except FileNotFoundError:
-                if self._root.parent.exists():
+                if exists(self._root.parent):
                     return None
         raise RepositoryUnavailableError(
             f"{self._root}: the parent directory does not exist. Mount or create it"

@@ -11,6 +11,7 @@ import os
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.system.files.staged import write_atomically
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -34,7 +35,7 @@ def is_copy(data_dir: Path, chain_dir: Path) -> bool:
 
 def save_origin(data_dir: Path, chain_dir: Path) -> None:
     """Record that the node runs on its present chain file. Raises OSError."""
-    if not (data_dir / ORIGIN_FILE).exists() or is_copy(data_dir, chain_dir):
+    if not exists(data_dir / ORIGIN_FILE) or is_copy(data_dir, chain_dir):
         write_atomically(data_dir / ORIGIN_FILE, _identity(chain_dir))
 
 

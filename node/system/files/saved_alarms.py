@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.consensus.alarms import SAVED_CODES, Alarm
 from bitnexus.node.system.files.directory_sync import sync_directory
 from bitnexus.node.system.files.staged import write_atomically
+from bitnexus.storage.paths import exists
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -21,7 +22,7 @@ ALARMS_DIRECTORY: Final = "alarms"
 def save_alarm(data_dir: Path, alarm: Alarm) -> None:
     """Save an alarm durably if it is the first with one of `SAVED_CODES`. Raises OSError."""
     file = data_dir / ALARMS_DIRECTORY / alarm.code
-    if alarm.code in SAVED_CODES and not file.exists():
+    if alarm.code in SAVED_CODES and not exists(file):
         file.parent.mkdir(exist_ok=True)
         sync_directory(data_dir)
         write_atomically(file, alarm.text.removeprefix(f"{alarm.code}: ") + "\n")
@@ -32,7 +33,7 @@ def load_alarms(data_dir: Path) -> list[Alarm]:
     return [
         code.alarm(f"{file.read_text('utf-8', 'replace').strip()}. This alarm is saved in {file}")
         for code in SAVED_CODES
-        if (file := data_dir / ALARMS_DIRECTORY / code).exists()
+        if exists(file := data_dir / ALARMS_DIRECTORY / code)
     ]
 
 

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.system.files.directory_sync import sync_directory
 from bitnexus.node.system.files.folder_lock import DataFolderInUseError
+from bitnexus.storage.paths import exists, is_dir, is_symlink
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
@@ -63,7 +64,7 @@ def staged_directory(
     """
     final = Path(os.path.abspath(final))  # noqa: PTH100 - symlinks must not be resolved
     require_empty_directory(final, last=last)
-    is_within = last is not None and final.is_dir()
+    is_within = last is not None and is_dir(final)
     building = final / PARTIAL_SUFFIX if is_within else final.with_name(final.name + PARTIAL_SUFFIX)
     building.mkdir(mode=_OWNER_ONLY, parents=True, exist_ok=True)
     descriptor = os.open(building, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -73,7 +74,7 @@ def staged_directory(
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             raise DataFolderInUseError(building, "") from error
-        if is_within and (building / _MOVING).exists():
+        if is_within and exists(building / _MOVING):
             # An interrupted run moved some entries into `final`: those missing from `building`.
             moved = set(contents) - {last} - names_in(building)
             _empty(final, moved, but=(PARTIAL_SUFFIX, _LOST_AND_FOUND))
@@ -105,7 +106,7 @@ def staged_directory(
 
 def is_unfinished(directory: Path, *, last: str) -> bool:
     """Return True if an interrupted run left the directory without its `last` entry."""
-    return (directory / PARTIAL_SUFFIX).is_dir() and not (directory / last).exists()
+    return is_dir(directory / PARTIAL_SUFFIX) and not exists(directory / last)
 
 
 def require_empty_directory(directory: Path, *, last: str | None = None) -> None:
@@ -135,7 +136,7 @@ def names_in(directory: Path) -> set[str]:
 
 def _discard(building: Path, contents: Collection[str]) -> None:
     """Delete a staging directory, except for the work from which the next run can resume."""
-    if (building / RESUMABLE).exists():
+    if exists(building / RESUMABLE):
         with suppress(OSError, TargetExistsError):
             _empty(building, contents, but=(RESUMABLE,))
     else:
@@ -151,7 +152,7 @@ def _empty(directory: Path, contents: Collection[str], *, but: Collection[str] =
             f"{directory} contains an unexpected entry, {foreign[0]}; move it away"
         )
     for entry in left:
-        if entry.is_dir() and not entry.is_symlink():
+        if is_dir(entry) and not is_symlink(entry):
             shutil.rmtree(entry)
         else:
             entry.unlink()
@@ -188,7 +189,7 @@ def write_atomically(file: Path, text: str) -> None:
     """
     new = file.with_name(f"{file.name}.new")
     with new.open("w", encoding="utf-8") as stream:
-        if file.exists():
+        if exists(file):
             before = file.stat()
             with suppress(PermissionError):  # only root can change the owner
                 os.fchown(stream.fileno(), before.st_uid, before.st_gid)
