@@ -36,6 +36,8 @@ CACHES: Final = {
 """The collections that an idle member keeps, each with the constant that limits its length."""
 KEPT: Final = frozenset(
     {"Roster", "TransferCache", "Log._term_starts", "Log._tips", "BlockFetcher._memberships"}
+    # The next block frees these reads. A leader makes them for ended holds that the index lists.
+    | {"IndexedBooks._found", "IndexedBooks._covered"}
 )
 """The classes and attributes that describe the chain, or that are limited in another way."""
 

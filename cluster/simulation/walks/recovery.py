@@ -256,7 +256,9 @@ class Recovery:
         return log.roster.at(log.commit_index)
 
     def _members(self) -> list[str]:
-        return sorted(set(map(name_of, self._membership().keys)) - self._absent)
+        """Return the members that must serve. A removed member may never have started."""
+        names = set(map(name_of, self._membership().keys))
+        return sorted(names.intersection(self._cluster.hosts) - self._absent)
 
     def _leader(self) -> str:
         leaders = [name for name in self._members() if self._cluster[name].may_propose]
