@@ -161,7 +161,7 @@ def reference_round(steps: int = REFERENCE_STEPS) -> None:
     """
     table: dict[uuid.UUID, tuple[str, object]] = {}
     for step in range(steps):
-        text = json.dumps(_DOCUMENT, indent=1)  # an indent selects the pure-Python encoder
+        text = "".join(json.JSONEncoder(indent=1).iterencode(_DOCUMENT))  # in pure Python
         digest = hashlib.sha256(text.encode() + step.to_bytes(8, "big")).digest()
         identifier = uuid.UUID(bytes=digest[:16])
         path = quote(urlsplit(f"http://127.0.0.1:8001/receipts/{identifier}").path)
