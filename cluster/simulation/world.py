@@ -475,7 +475,11 @@ class World:
         self.administrator.finish()
         began_us = self.queue.now_us
         earlier_rejoins = self.administrator.rejoins.count
+        repairs = self.trace.coverage["blocks repaired"]
         while not self.administrator.is_settled:
+            if repairs < self.trace.coverage["blocks repaired"]:  # a learner needs each block
+                repairs = self.trace.coverage["blocks repaired"]
+                began_us = self.queue.now_us
             within_s = SETTLE_MEMBERS_S + self._slack_s
             if self.administrator.rejoins.count > earlier_rejoins:
                 within_s += REJOIN_S

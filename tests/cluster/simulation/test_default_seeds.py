@@ -324,3 +324,9 @@ def test_the_retries_of_plain_records_share_one_deadline(monkeypatch):
 def test_the_reads_of_an_expiry_that_seals_nothing_are_no_leak():
     """A lagging index lists holds that have ended, and no later block frees the leader's reads."""
     assert simulate(from_seed(940453)).violation is None
+
+
+@pytest.mark.thorough
+def test_a_new_member_may_wait_for_many_repairs_of_its_leader():
+    """With one request at a time, a silent member costs a timeout for each block."""
+    assert simulate(from_seed(943685)).violation is None
