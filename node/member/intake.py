@@ -8,6 +8,10 @@ A write is reported as refused only if no copy of it can commit. The intake ther
 an id that is queued, sealed or applied. It also marks each of this member's own transactions that
 it queues, because a later leader can commit the sealed copy and still refuse a forwarded copy.
 
+A write that a member has accepted must not starve. If it does not fit, it uses that member's reserve
+in the mempool. A follower's reserve opens with the first refusal, so a single burst stays within the
+limits. The leader's own new writes use no reserve, because their clients get the refusal.
+
 An ordered batch is queued or refused as a whole, because a payment that overtook its deposit would
 be declined forever. A batch can contain groups (`consensus/accounts/groups.py`), and a group is
 queued only if all of its ids are new. Otherwise the batch is queued without that group, which keeps
@@ -120,7 +124,7 @@ class Intake(Route):
             transactions[transaction_id] = raw
             authors[transaction_id] = self._pending.author_of(transaction_id)
         self._pending.note_queued(*ids)
-        return not self._admit(transactions, authors, _Unit.SINGLE)
+        return not self._admit(transactions, authors, _Unit.SINGLE, reserve_of=self._raft.member)
 
     def send_batch(self, batch: Submission, /) -> bool:
         """Queue all unsettled transactions of an ordered batch, or return False."""
@@ -129,7 +133,7 @@ class Intake(Route):
         self._pending.note_queued(*transactions)
         if self._awaits_guarded(batch.transactions):
             return True
-        return not self._admit(transactions, authors, _Unit.BATCH)
+        return not self._admit(transactions, authors, _Unit.BATCH, reserve_of=self._raft.member)
 
     def take_forward(
         self, source: MemberId, forward: Forward, now_us: int
@@ -157,7 +161,9 @@ class Intake(Route):
             refused = list(transactions)
         else:
             unit = _Unit.BATCH if forward.is_ordered else _Unit.SINGLE
-            refused = self._admit(transactions, authors_by_id(forward, transactions), unit)
+            authors = authors_by_id(forward, transactions)
+            reserve_of = None if self._leadership.full_us is None else source
+            refused = self._admit(transactions, authors, unit, reserve_of=reserve_of)
         if not refused:
             return None
         self._leadership.full_us = now_us
@@ -177,7 +183,12 @@ class Intake(Route):
         return bool(guarded) and not guarded.isdisjoint(transaction_ids(batch))
 
     def _admit(
-        self, transactions: dict[bytes, bytes], authors: Mapping[bytes, str], unit: _Unit
+        self,
+        transactions: dict[bytes, bytes],
+        authors: Mapping[bytes, str],
+        unit: _Unit,
+        *,
+        reserve_of: MemberId | None = None,
     ) -> list[bytes]:
         """Queue the transactions that are not in flight, and return the ids that did not fit.
 
@@ -187,14 +198,18 @@ class Intake(Route):
         if len(new) < len(transactions):
             new = _whole_groups(new, transactions.values())
             authors = {new_id: authors[new_id] for new_id in new if new_id in authors}
-        if unit is not _Unit.SINGLE:
-            is_queued = self.mempool.add_all(new, authors, is_batch=unit is not _Unit.ALL)
-            return [] if is_queued else list(new)
-        return [
-            transaction_id
-            for transaction_id, raw in new.items()
-            if not self.mempool.add(transaction_id, raw, authors.get(transaction_id, ""))
-        ]
+        is_batch = unit is _Unit.BATCH
+        if unit is _Unit.SINGLE:
+            rest = {
+                transaction_id: raw
+                for transaction_id, raw in new.items()
+                if not self.mempool.add(transaction_id, raw, authors.get(transaction_id, ""))
+            }
+        else:
+            rest = {} if self.mempool.add_all(new, authors, is_batch=is_batch) else new
+        if not rest or reserve_of is None:
+            return list(rest)
+        return self.mempool.add_to_reserve(reserve_of, rest, authors, is_batch=is_batch)
 
     def check_capacity(self, now_us: int) -> None:
         """Stop reporting `is_full` once this leader has had capacity for `RECOVERY_US`."""

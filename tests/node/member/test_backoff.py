@@ -31,6 +31,8 @@ def watch(network, kind):
 
 
 def fill_queue(network):
+    """Fill the leader's queue, and leave the followers no reserve."""
+    network.leader._intake.mempool.add_to_reserve = lambda _member, fresh, *_, **__: list(fresh)
     network.leader.is_sealing_paused = True
     network.submit(network.leader, *map(transaction, (1, 2, 3)))
 
