@@ -28,7 +28,6 @@ jobs:
           - thorough-chaos
           - thorough-disasters
           - thorough-fault-kinds
-          - thorough-repository
           - thorough-typescript-client
           - thorough-bookkeeping
           - thorough-elixir-client

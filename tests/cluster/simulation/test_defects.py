@@ -51,13 +51,12 @@ def find(defect):
     [pytest.param(one, marks=[pytest.mark.thorough] * (one not in SAMPLE)) for one in ALL],
     ids=lambda defect: defect.name,
 )
-def test_a_planted_defect_is_found(defect, pytestconfig):
+def test_a_planted_defect_is_found(defect):
     if LIBRARY is None and defect.name.startswith("the C fast path"):
         pytest.skip("needs the C library")
     with defect.planted():
         found = find(defect)
     assert found is not None, f"not found in {defect.seeds} seeds"
     assert re.search(defect.found_by, found.violation or "") is not None
-    if pytestconfig.getoption("--thorough"):
-        seconds = min(defect.seconds, found.violation_us / MICROS_PER_SECOND)
-        assert simulate(replace(found.scenario, seconds=seconds)).violation is None
+    seconds = min(defect.seconds, found.violation_us / MICROS_PER_SECOND)
+    assert simulate(replace(found.scenario, seconds=seconds)).violation is None
