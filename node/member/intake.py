@@ -8,9 +8,9 @@ A write is reported as refused only if no copy of it can commit. The intake ther
 an id that is queued, sealed or applied. It also marks each of this member's own transactions that
 it queues, because a later leader can commit the sealed copy and still refuse a forwarded copy.
 
-A write that a member has accepted must not starve. If it does not fit, it uses that member's reserve
-in the mempool. A follower's reserve opens with the first refusal, so a single burst stays within the
-limits. The leader's own new writes use no reserve, because their clients get the refusal.
+A write that a member has accepted must not starve. If it does not fit, it uses that member's
+reserve in the mempool. The followers' reserves open with the first refusal, so one forward stays
+within the limits. The leader's own new writes use no reserve, because they are not accepted yet.
 
 An ordered batch is queued or refused as a whole, because a payment that overtook its deposit would
 be declined forever. A batch can contain groups (`consensus/accounts/groups.py`), and a group is

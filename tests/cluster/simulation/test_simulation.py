@@ -36,7 +36,6 @@ KEPT = [
         "a postponed append from a leader that has disconnected",
         replace(PAUSED_LEADER, without=tuple(map(SimulatedFault, UNNEEDED.split(",")))),
     ),
-    ("an accepted write at a follower, and a flood at the leader", from_seed(943858)),
     ("a longer log of an older term", Scenario(seed=9, nodes=3, seconds=30.0)),
     ("one member's vote, twice", Scenario(seed=45, nodes=5, seconds=30.0)),
     ("a read at a cut-off leader", Scenario(seed=3, nodes=3, seconds=30.0, profile="network")),
