@@ -1,5 +1,5 @@
 apiVersion: v2
 name: bitnexus-ledger
 description: A replicated double-entry ledger. See docs/operate/kubernetes.md.
-version: 0.12.0
+version: 0.13.0
 kubeVersion: ">=1.29.0-0"

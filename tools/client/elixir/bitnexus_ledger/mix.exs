@@ -4,7 +4,7 @@ defmodule BitNexusLedger.MixProject do
   def project do
     [
       app: :bitnexus_ledger,
-      version: "0.12.0",
+      version: "0.13.0",
       description: "The Elixir client of BitNexus Ledger",
       elixir: "~> 1.17"
     ]
