@@ -61,7 +61,7 @@ def sparse_traffic(world: Stage) -> Iterator[None]:
 
 @contextmanager
 def dense_traffic(world: Stage, members: Sequence[Machine]) -> Iterator[None]:
-    """Flood one member of a healthy cluster with reads or writes, and send a request to each."""
+    """Flood one member of a healthy cluster with reads or writes, and send requests to each."""
     random, conditions = world.scenario.stream("dense traffic"), world.scenario.conditions
     target = random.choice((find_leader(world), None)) or random.choice(members)
     send = random.choice((world.clients.write_patiently, world.clients.read_patiently))
@@ -79,4 +79,5 @@ def dense_traffic(world: Stage, members: Sequence[Machine]) -> Iterator[None]:
 def _send_to_each(world: Stage, machines: Sequence[Machine]) -> None:
     for machine in machines:
         world.clients.write_together(machine, 1)
+        world.clients.write_without_waiting(machine)
         world.clients.read_patiently(machine)

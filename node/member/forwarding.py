@@ -104,6 +104,7 @@ class Forwarding(Route):
         authors: list[str] = []
         size_bytes = 0
         taken = 0
+        is_resent = False
         for transaction_id in self._unsent:
             raw = self._pending.raw_of(transaction_id)
             if raw is not None:
@@ -112,6 +113,7 @@ class Forwarding(Route):
                     break
                 transactions.append(raw)
                 authors.append(self._pending.author_of(transaction_id))
+                is_resent = is_resent or self._pending.is_refused(transaction_id)
                 self._pending.note_forward(transaction_id, number)
             taken += 1
         del self._unsent[:taken]
@@ -119,7 +121,7 @@ class Forwarding(Route):
             return None
         if len(set(authors)) == 1:
             authors = authors[:1] if authors[0] else []
-        return Forward(number, tuple(transactions), authors=tuple(authors))
+        return Forward(number, tuple(transactions), authors=tuple(authors), is_resent=is_resent)
 
 
 def settle_refusal(pending: PendingSubmissions, refusal: ForwardRefusal) -> None:

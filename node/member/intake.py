@@ -8,9 +8,9 @@ A write is reported as refused only if no copy of it can commit. The intake ther
 an id that is queued, sealed or applied. It also marks each of this member's own transactions that
 it queues, because a later leader can commit the sealed copy and still refuse a forwarded copy.
 
-A write that a member has accepted must not starve. If it does not fit, it uses that member's
-reserve in the mempool. The followers' reserves open with the first refusal, so one forward stays
-within the limits. The leader's own new writes use no reserve, because they are not accepted yet.
+A resent single transaction may exceed the queue's limits, because new writes would otherwise take
+each free place first, and a write that a member has accepted would starve. An ordered batch may
+not, because it can need seconds of work. Its client's deadline ends it instead.
 
 An ordered batch is queued or refused as a whole, because a payment that overtook its deposit would
 be declined forever. A batch can contain groups (`consensus/accounts/groups.py`), and a group is
@@ -63,6 +63,8 @@ class _Unit(Enum):
 
     SINGLE = auto()
     """Each transaction is admitted or refused alone."""
+    RESENT = auto()
+    """Like `SINGLE`, but the transactions may exceed the queue's limits."""
     ALL = auto()
     """Independent transactions, which the caller offers singly if they do not fit together."""
     BATCH = auto()
@@ -124,7 +126,7 @@ class Intake(Route):
             transactions[transaction_id] = raw
             authors[transaction_id] = self._pending.author_of(transaction_id)
         self._pending.note_queued(*ids)
-        return not self._admit(transactions, authors, _Unit.SINGLE, reserve_of=self._raft.member)
+        return not self._admit(transactions, authors, _Unit.RESENT)
 
     def send_batch(self, batch: Submission, /) -> bool:
         """Queue all unsettled transactions of an ordered batch, or return False."""
@@ -133,7 +135,7 @@ class Intake(Route):
         self._pending.note_queued(*transactions)
         if self._awaits_guarded(batch.transactions):
             return True
-        return not self._admit(transactions, authors, _Unit.BATCH, reserve_of=self._raft.member)
+        return not self._admit(transactions, authors, _Unit.BATCH)
 
     def take_forward(
         self, source: MemberId, forward: Forward, now_us: int
@@ -160,10 +162,8 @@ class Intake(Route):
         if is_disk_full:
             refused = list(transactions)
         else:
-            unit = _Unit.BATCH if forward.is_ordered else _Unit.SINGLE
-            authors = authors_by_id(forward, transactions)
-            reserve_of = None if self._leadership.full_us is None else source
-            refused = self._admit(transactions, authors, unit, reserve_of=reserve_of)
+            unit = _unit_of(forward)
+            refused = self._admit(transactions, authors_by_id(forward, transactions), unit)
         if not refused:
             return None
         self._leadership.full_us = now_us
@@ -183,12 +183,7 @@ class Intake(Route):
         return bool(guarded) and not guarded.isdisjoint(transaction_ids(batch))
 
     def _admit(
-        self,
-        transactions: dict[bytes, bytes],
-        authors: Mapping[bytes, str],
-        unit: _Unit,
-        *,
-        reserve_of: MemberId | None = None,
+        self, transactions: dict[bytes, bytes], authors: Mapping[bytes, str], unit: _Unit
     ) -> list[bytes]:
         """Queue the transactions that are not in flight, and return the ids that did not fit.
 
@@ -198,18 +193,17 @@ class Intake(Route):
         if len(new) < len(transactions):
             new = _whole_groups(new, transactions.values())
             authors = {new_id: authors[new_id] for new_id in new if new_id in authors}
-        is_batch = unit is _Unit.BATCH
-        if unit is _Unit.SINGLE:
-            rest = {
-                transaction_id: raw
-                for transaction_id, raw in new.items()
-                if not self.mempool.add(transaction_id, raw, authors.get(transaction_id, ""))
-            }
-        else:
-            rest = {} if self.mempool.add_all(new, authors, is_batch=is_batch) else new
-        if not rest or reserve_of is None:
-            return list(rest)
-        return self.mempool.add_to_reserve(reserve_of, rest, authors, is_batch=is_batch)
+        if unit is _Unit.ALL or unit is _Unit.BATCH:
+            is_queued = self.mempool.add_all(new, authors, is_batch=unit is not _Unit.ALL)
+            return [] if is_queued else list(new)
+        is_resent = unit is _Unit.RESENT
+        return [
+            transaction_id
+            for transaction_id, raw in new.items()
+            if not self.mempool.add(
+                transaction_id, raw, authors.get(transaction_id, ""), is_resent=is_resent
+            )
+        ]
 
     def check_capacity(self, now_us: int) -> None:
         """Stop reporting `is_full` once this leader has had capacity for `RECOVERY_US`."""
@@ -271,6 +265,12 @@ class Intake(Route):
         """Record that the block `index` was applied, so that its clients may submit again."""
         self.dedup.unapplied.difference_update(ids)
         self._pace.answered(len(ids) - self._books.expiries.applied(index), now_us)
+
+
+def _unit_of(forward: Forward) -> _Unit:
+    if forward.is_ordered:
+        return _Unit.BATCH
+    return _Unit.RESENT if forward.is_resent else _Unit.SINGLE
 
 
 def _whole_groups(new: dict[bytes, bytes], offered: Collection[bytes]) -> dict[bytes, bytes]:

@@ -17,7 +17,8 @@ NO_SPACE = NoSpaceError(Path("data"), free_bytes=0, needed_bytes=1)
 
 
 @pytest.fixture
-def network():
+def network(monkeypatch):
+    monkeypatch.setattr("bitnexus.node.member.mempool.RESENT_FACTOR", 1)  # refuses resends too
     network = ReplicaNetwork(limits=QueueLimits(transactions=3))
     network.elect()
     return network
@@ -31,8 +32,6 @@ def watch(network, kind):
 
 
 def fill_queue(network):
-    """Fill the leader's queue, and leave the followers no reserve."""
-    network.leader._intake.mempool.add_to_reserve = lambda _member, fresh, *_, **__: list(fresh)
     network.leader.is_sealing_paused = True
     network.submit(network.leader, *map(transaction, (1, 2, 3)))
 

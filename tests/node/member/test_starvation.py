@@ -1,0 +1,70 @@
+"""New writes cannot starve a write that a member has accepted, and the queue stays bounded."""
+
+from itertools import count
+from random import Random
+
+import pytest
+
+from bitnexus.consensus.messages import Forward
+from bitnexus.node.member.mempool import MAX_QUEUED_BLOCKS, SMALL_BYTES, Mempool, QueueLimits
+from bitnexus.node.member.resends import RESEND_US
+from bitnexus.node.protocol.outcomes import Wait
+from tests.node.replica_network import ReplicaNetwork, ids, transaction
+
+STEP_US = 50_000
+
+
+def forward(network, follower, *numbers, **flags):
+    """Pass a forward to the leader's intake, and return the number of refused transactions."""
+    message = Forward(1, tuple(map(transaction, numbers)), **flags)
+    refusal = network.leader._intake.take_forward(follower.raft.member, message, network.now_us)
+    return 0 if refusal is None else len(refusal.transaction_ids)
+
+
+def fill_queue(network, follower, numbers):
+    """Take each free place of the leader's queue. The leader then seals nothing."""
+    network.leader.is_sealing_paused = True
+    while not forward(network, follower, next(numbers)):
+        pass
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_accepted_writes_commit_after_one_resend_during_a_flood(seed):
+    random = Random(seed)
+    limit = random.choice((2, 5, 70))
+    network = ReplicaNetwork(seed=seed, limits=QueueLimits(transactions=limit))
+    leader = network.elect()
+    victim, flooder = random.choices(network.followers(), k=2)
+    accepted = range(1, random.randint(2, limit))
+    numbers = count(1_000)
+    fill_queue(network, flooder, numbers)
+    network.submit(victim, *map(transaction, accepted), wait=Wait.ACCEPTED)
+    for _ in range(RESEND_US // STEP_US + 5):
+        network.submit(victim, transaction(next(numbers)))
+        network.run_for(STEP_US)
+        leader.is_sealing_paused = False
+        network.settle()
+        fill_queue(network, flooder, numbers)  # before any timer can fire
+    assert set(ids(*accepted)) <= set(network.committed_ids(leader))
+
+
+def test_only_resent_single_transactions_exceed_the_limit_and_only_by_the_limit():
+    network = ReplicaNetwork(limits=QueueLimits(transactions=2))
+    leader = network.elect()
+    follower = network.followers()[0]
+    fill_queue(network, follower, count(1_000))
+    assert 1 == forward(network, follower, 1)
+    assert 1 == forward(network, follower, 1, is_resent=True, is_ordered=True)
+    assert 1 == forward(network, follower, 1, 2, 3, is_resent=True)
+    assert 4 == leader.load.queued
+
+
+def test_resent_transactions_are_limited_in_bytes_but_not_in_work():
+    large = bytes(SMALL_BYTES + 1)
+    mempool = Mempool(QueueLimits(size_bytes=100 * len(large)))
+    mempool.per_block = 1
+    new = sum(mempool.add(b"new %d" % number, large) for number in range(300))
+    assert MAX_QUEUED_BLOCKS + 1 == new
+    for number in range(300):
+        mempool.add(b"resent %d" % number, large, is_resent=True)
+    assert 200 == len(mempool)
