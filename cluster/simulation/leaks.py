@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     """The name of a counter, its value, and the value that its collection gives."""
 
 OWNERS: Final = ("bitnexus.consensus.", "bitnexus.node.member.")
+_COLLECTIONS: Final = (dict, set, list, deque)
 CACHES: Final = {
     "Log._recent": "WINDOW_BLOCKS",
     "CatchUp._late": "MAX_LATE",
@@ -67,16 +68,27 @@ def leftovers(machine: Machine, members: Container[object]) -> list[str]:
             value = getattr(part, attribute)
             if name in KEPT or isinstance(value, Counter) or getattr(value, "maxlen", None):
                 continue
-            if not isinstance(value, dict | set | list | deque):
+            if not isinstance(value, _COLLECTIONS):
                 parts.append(value)
                 continue
-            count = sum(not isinstance(key, bytes) or key not in members for key in value)
+            count = _count_entries(value, members)
             limit = getattr(sys.modules[owner.__module__], CACHES[name]) if name in CACHES else 0
             if count > limit:
                 found.append(f"{count} in {name}")
             elif isinstance(value, dict) and not limit:
                 parts += value.values()
     return found
+
+
+def _count_entries(collection: Iterable[object], members: Container[object]) -> int:
+    """Count a collection's entries. A member's entry counts only the collection that it holds."""
+    count = 0
+    for key in collection:
+        if not isinstance(key, bytes) or key not in members:
+            count += 1
+        elif isinstance(collection, dict) and isinstance(collection[key], _COLLECTIONS):
+            count += _count_entries(collection[key], members)
+    return count
 
 
 def _counts(machine: Machine) -> Iterator[Count]:

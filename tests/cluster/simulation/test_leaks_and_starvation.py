@@ -61,6 +61,14 @@ def remembers_confirmations(right):
     return confirm
 
 
+def remembers_each_members_messages(right):
+    def mark_alive(self, member):
+        vars(self).setdefault("seen", {}).setdefault(member, []).append(None)
+        right(self, member)
+
+    return mark_alive
+
+
 def imagines_damage(_right):
     def blocks_for_members(_chain, first, **_limits):
         raise DamagedBlockError(first, "imagined")
@@ -79,6 +87,7 @@ PLANTS = {
     "PendingSubmissions.size_bytes": (PendingSubmissions, "_keep", keeps("size_bytes")),
     "BlockFetcher._reading": (BlockFetcher, "served", replaced(lambda *_: None)),
     "in PendingSubmissions._forwards": (PendingSubmissions, "settle_block", keeps("_forwards")),
+    "in BlockFetcher.seen": (BlockFetcher, "mark_alive", remembers_each_members_messages),
     "in ReadBarriers.history": (ReadBarriers, "confirm", remembers_confirmations),
 }
 FIRST_SEEDS = {r"a request starves \(the read": 64}
