@@ -90,6 +90,7 @@ class SupervisedProcess:
         """Create a supervisor for `program`.
 
         After each unexpected exit, `report` receives a message and `on_end` receives the exit code.
+        `on_end` also receives the code of a program that fails while it is being stopped.
         """
         self.program = program
         self.state = ProcessState.STOPPED
@@ -187,9 +188,11 @@ class SupervisedProcess:
 
     def _should_restart(self) -> bool:
         """Return True if the exited program should be restarted. Report a permanent failure."""
-        if self._stop_requested.is_set():
-            return False
         assert self.exit_code is not None
+        if self._stop_requested.is_set():
+            if self.exit_code not in {0, -signal.SIGTERM, -signal.SIGKILL}:
+                self._on_end(self.exit_code)
+            return False
         self._on_end(self.exit_code)
         is_permanent = self.exit_code in self.program.permanent_codes
         if self.program.restart and not is_permanent:

@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 import httpx
 import msgspec
 
 from bitnexus.cluster.chaos.clients.caller import plain_http, send_once
-from bitnexus.cluster.chaos.history import Machine, Members, Observation
+from bitnexus.cluster.chaos.history import Change, Machine, Members, Observation, Outcome
 from bitnexus.cluster.chaos.sites.sockets import descriptors_of, memory_of, waited_of
+from bitnexus.node.protocol.problem_kinds import ProblemKind
 from bitnexus.node.protocol.shapes import Cluster
 
 if TYPE_CHECKING:
@@ -24,6 +26,9 @@ if TYPE_CHECKING:
 
 EVERY_S: Final = 0.25
 _ASK_TIMEOUT_S: Final = 0.5
+_OBSERVER: Final = 900_001
+"""The client number of the polls in a history."""
+_STATUS: Final = "/api/v1/cluster"
 _LEADER: Final = "leader"
 _SEEN: Final = ("role", "term", "leader", "commit_index", "applied_index")
 
@@ -123,9 +128,22 @@ class Observer:
         return seen
 
     async def _ask(self, node: SiteNode) -> Cluster | None:
+        start_us = self._journal.now_us
         try:
-            request = self._http.build_request("GET", f"{node.url}/api/v1/cluster")
+            request = self._http.build_request("GET", node.url + _STATUS)
             answer = await send_once(self._http, request)
+            if answer.status_code == HTTPStatus.INTERNAL_SERVER_ERROR:
+                line = Change(
+                    client=_OBSERVER,
+                    node=node.name,
+                    start_us=start_us,
+                    end_us=self._journal.now_us,
+                    outcome=Outcome.REFUSED,
+                    problem=f"{ProblemKind.INTERNAL}: {answer.text}",
+                    what="GET",
+                    target=_STATUS,
+                )
+                self._journal.add(line)
             return msgspec.json.decode(answer.content, type=Cluster) if answer.is_success else None
         except httpx.HTTPError, msgspec.DecodeError:
             return None

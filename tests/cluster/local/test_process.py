@@ -40,12 +40,14 @@ class Fixture:
 
     def __init__(self, folder, source, **program):
         self.reports = []
+        self.ends = []
         self.log = folder / "log"
         command = (sys.executable, "-I", "-S", "-c", source)
         self.process = SupervisedProcess(
             Program(name="node1", command=command, log=self.log, **program),
             report=self.reports.append,
             backoff=quick_backoff(),
+            on_end=self.ends.append,
         )
 
     async def until_up(self, times=1):
@@ -294,3 +296,12 @@ async def test_wait_for_an_event_times_out_in_the_cleanup_of_a_cancelled_task():
         return await wait_for_event(asyncio.Event(), 0)
 
     assert not await asyncio.create_task(clean_up())
+
+
+@pytest.mark.parametrize(("source", "ends"), [(SLEEP, []), (STUBBORN, []), (GRACEFUL, [7])])
+@pytest.mark.asyncio
+async def test_only_a_failure_during_a_stop_is_an_unexpected_exit(tmp_path, source, ends):
+    async with supervised(tmp_path, source) as fixture:
+        await fixture.until_up()
+        await fixture.process.stop(deadline_s=0 if source == STUBBORN else DEADLINE_S)
+    assert ends == fixture.ends
