@@ -31,6 +31,7 @@ from bitnexus.storage.postgres.decision_rows import (
     PAYMENT_COLUMNS,
     decision_rows,
 )
+from bitnexus.storage.postgres.frozen_writer import MESSAGE_BYTES
 from bitnexus.storage.postgres.rows import (
     BLOCK_COLUMNS,
     BLOCK_TYPES,
@@ -382,7 +383,8 @@ async def _copy_transactions(cursor: AsyncCursor, blocks: Sequence[Block]) -> No
     async with cursor.copy(COPY_TRANSACTIONS) as copy:
         await copy.write(COPY_HEADER)
         for packed in transaction_slices(blocks):
-            await copy.write(packed)
+            for start in range(0, len(packed), MESSAGE_BYTES):
+                await copy.write(packed[start : start + MESSAGE_BYTES])
             await asyncio.sleep(0)  # yield to the node's event loop
         await copy.write(COPY_TRAILER)
 

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 FROZEN_S: Final = 15.0
 """How long the server must have waited for the writer's next statement or COPY message."""
+MESSAGE_BYTES: Final = 32 << 10
+"""The size of a COPY message, as in psycopg's `write_row`. Only a whole message shows progress."""
 _WAITING_WRITER: Final = """
     SELECT pid, concat_ws(' ', pid, extract(epoch FROM state_change), bytes_processed) AS position
     FROM pg_locks JOIN pg_stat_activity USING (pid) LEFT JOIN pg_stat_progress_copy USING (pid)

@@ -19,6 +19,7 @@ from bitnexus.storage.postgres.checkpoint import (
     CheckpointStore,
     Progress,
 )
+from bitnexus.storage.postgres.frozen_writer import FROZEN_S
 from bitnexus.storage.postgres.rows import UnstorableBlockError, payload_json, transaction_slices
 from bitnexus.storage.postgres.schema import (
     LOCK_KEY,
@@ -57,6 +58,23 @@ async def test_every_table_and_column_has_a_comment(store):
     }
     assert {"schema_version", "checkpoint", "partitions", *ranged} == {row[0] for row in columns}
     assert [] == [row[:2] for row in columns if not (row[2] and row[3])]
+
+
+@pytest.mark.asyncio
+async def test_a_slow_link_delivers_each_message_before_a_takeover(store, chain, monkeypatch):
+    """Another node ends the session if the server has received no whole message for a while."""
+    sizes = []
+    write = psycopg.AsyncCopy.write
+
+    async def measured_write(copy, buffer):
+        sizes.append(len(buffer))
+        await write(copy, buffer)
+
+    monkeypatch.setattr(psycopg.AsyncCopy, "write", measured_write)
+    chain.add([chain.transaction("x" * 50_000) for _ in range(5)])
+    await store.append(chain.blocks)
+    assert sum(sizes) > 250_000
+    assert max(sizes) / 6_000 < FROZEN_S
 
 
 @pytest.mark.asyncio
