@@ -34,10 +34,12 @@ RETRIES: Final[RetryConfig] = {
 }
 _REQUEST_TIMEOUT: Final = timedelta(minutes=2)
 """The time limit until a response begins, and for each pause in its body."""
-_TOTAL_TIMEOUT: Final = timedelta(days=1)
-"""obstore cannot disable its limit for a whole download, which must not end a slow download."""
-_TRANSIENT: Final = re.compile(r"HTTP error: |<Code>RequestTimeout</Code>|409 Conflict")
-"""A failed connection, a request that arrived too slowly, or a concurrent upload of one name."""
+_TOTAL_TIMEOUT: Final = timedelta(hours=1)
+"""The time limit for a whole download. The largest object therefore needs 5 kB/s."""
+_TRANSIENT: Final = re.compile(r"HTTP error: |<Code>RequestTimeout</Code>")
+"""A failed connection, or a request that arrived too slowly."""
+_TRANSIENT_IN_UPLOAD: Final = re.compile(f"{_TRANSIENT.pattern}|409 Conflict")
+"""Also matches a concurrent upload of the same name."""
 _RETRIED: Final = re.compile(r", after (\d+) retries")
 _MAX_DETAIL: Final = 400
 """The character limit of an error. A proxy may respond with a whole web page."""
@@ -146,7 +148,7 @@ class S3Objects:
 
         S3 responds with 409 while another upload of the same name is in progress.
         """
-        retries = _Retries()
+        retries = _Retries(_TRANSIENT_IN_UPLOAD)
         while True:
             try:
                 self._store.put(name, content, mode="create", use_multipart=False)
@@ -169,7 +171,8 @@ class S3Objects:
 class _Retries:
     """The retries of one operation, which share the limits in `RETRIES` with obstore's retries."""
 
-    def __init__(self) -> None:
+    def __init__(self, transient: re.Pattern[str] = _TRANSIENT) -> None:
+        self._transient = transient
         self._count = 0
         self._deadline_s = time.monotonic() + RETRIES["retry_timeout"].total_seconds()
 
@@ -179,7 +182,8 @@ class _Retries:
         self._count += 1 + (int(retried[1]) if retried else 0)
         # A slow transfer can outlast the deadline, so the first failure is always retried.
         is_late = self._count > 1 and time.monotonic() > self._deadline_s
-        if not _TRANSIENT.search(str(error)) or self._count > RETRIES["max_retries"] or is_late:
+        is_permanent = not self._transient.search(str(error))
+        if is_permanent or self._count > RETRIES["max_retries"] or is_late:
             raise error
         backoff = RETRIES["backoff"]
         pause = min(2 ** (self._count - 1) * backoff["init_backoff"], backoff["max_backoff"])

@@ -86,6 +86,13 @@ def test_retries_of_an_upload_are_limited(s3, fault):
     assert 1 + s3_module.RETRIES["max_retries"] == len(s3.requests)
 
 
+def test_a_conflict_is_permanent_for_a_read(s3):
+    s3.respond = lambda _: s3_error(409, "InvalidBucketState")
+    with pytest.raises(RepositoryUnavailableError, match="InvalidBucketState"):
+        open_repository(s3.location).objects.read("name")
+    assert 1 == len(s3.requests)
+
+
 def test_a_listing_that_is_retried_yields_each_name_once(s3):
     objects, names = open_repository(s3.location).objects, [f"{n:03}" for n in range(102)]
     for name in names:
