@@ -191,7 +191,7 @@ def set_format_of_0_6(path):
         assert txn.replace(b"format", b"dates/4")
 
 
-@pytest.mark.parametrize("damage", [delete_account, overwrite_pages, set_format_of_0_6])
+@pytest.mark.parametrize("damage", [delete_account, overwrite_pages])
 async def test_a_damaged_index_is_rebuilt_while_reads_succeed(config, damage):
     damage(config.data_dir / DATES_DIRECTORY)
     async with Node(config) as node:
@@ -199,13 +199,13 @@ async def test_a_damaged_index_is_rebuilt_while_reads_succeed(config, damage):
         await check_indexed(node, Random(6), rebuilds=1)
 
 
-async def test_the_log_after_an_upgrade_reports_an_automatic_rebuild(config):
+async def test_the_index_of_another_release_is_rebuilt_without_an_error(config):
     set_format_of_0_6(config.data_dir / DATES_DIRECTORY)
     with patch.object(date_handle, "_log") as log:
         async with Node(config) as node:
-            await wait_saved(node)
-    (call,) = log.error.call_args_list
-    assert "rebuilds the date index automatically" in call.kwargs["error"]
+            await check_reads(node, Random(5), 1)
+            await check_indexed(node, Random(6), rebuilds=0)
+    log.error.assert_not_called()
 
 
 async def test_a_running_node_survives_the_loss_of_the_process_or_its_file(config, original):
