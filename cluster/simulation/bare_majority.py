@@ -3,7 +3,8 @@
 Healing all nodes would hide a cluster that waits for one particular node. This fault therefore cuts
 off as many nodes as the cluster tolerates, and sometimes crashes them or the others too. All other
 faults with a duration end. Usually the faults of single messages pause too, because a lost or
-delayed message can break the fixed rhythm in which two nodes make no progress.
+delayed message can break the fixed rhythm in which two nodes make no progress. If they
+continue, each of them can cost a timeout, so the deadline ends them and starts once more.
 """
 
 from __future__ import annotations
@@ -101,6 +102,10 @@ class BareMajority:
             within_s += REJOIN_S
         deadline_us = self._began_us + within_s * MICROS_PER_SECOND
         is_late = not has_committed and world.queue.now_us >= deadline_us
+        if is_late and not world.network.is_reliable:
+            world.network.is_reliable = True
+            self._began_us = world.queue.now_us
+            is_late = False
         is_excused = is_late and self._has_missed_move()
         world.trace.coverage["bare majorities that lacked a voter's address"] += is_excused
         if has_committed or is_excused or not self._is_survivable(self.lost):

@@ -325,6 +325,10 @@ def test_a_flood_at_the_leader_does_not_starve_a_followers_accepted_write():
     assert simulate(from_seed(943858)).violation is None
 
 
+def test_a_bare_majority_may_be_slow_while_its_appends_are_damaged():
+    assert simulate(from_seed(127053105)).violation is None
+
+
 def test_the_reads_of_an_expiry_that_seals_nothing_are_no_leak():
     """A lagging index lists holds that have ended, and no later block frees the leader's reads."""
     assert simulate(from_seed(940453)).violation is None
