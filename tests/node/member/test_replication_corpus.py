@@ -65,7 +65,7 @@ def test_no_group_of_conditions_is_worse_than_in_a_release(family):
     assert {} == regressions_by_group(family, results)
 
 
-@pytest.mark.parametrize("version", sorted({"0.10.0", "0.11.0", *recorded_versions()}))
+@pytest.mark.parametrize("version", sorted({"0.10.0", "0.11.0", "0.12.0", *recorded_versions()}))
 def test_recorded_results_belong_to_the_generated_cases(version):
     recorded_digest, _ = load(version)
     assert digest() == recorded_digest, "the generator has changed, so record each release again"
