@@ -50,8 +50,10 @@ def recipe(page, heading):
 def follow(machines, desk, page, heading):
     with machines.step(heading):
         # These clusters have no PostgreSQL, and the disasters cover the deferred verification.
-        omitted = r' --postgres "\$DSN"| --defer-audit'
-        commands = (re.sub(omitted, "", one) for one in recipe(page, heading))
+        commands = (
+            command.replace('--postgres "$DSN"', "--ignore-postgres").replace(" --defer-audit", "")
+            for command in recipe(page, heading)
+        )
         return "\n".join(map(desk.type, commands))
 
 
