@@ -321,8 +321,10 @@ def test_the_retries_of_plain_records_share_one_deadline(monkeypatch):
     assert "a retry has no outcome" in (simulate(from_seed(2)).violation or "")
 
 
-def test_a_flood_at_the_leader_does_not_starve_a_followers_accepted_write():
-    assert simulate(from_seed(943858)).violation is None
+def test_a_flood_at_the_leader_does_not_starve_a_followers_accepted_write(monkeypatch):
+    assert simulate(from_seed(178)).violation is None
+    monkeypatch.setattr("bitnexus.node.member.mempool.RESENT_FACTOR", 1)
+    assert "a request starves" in (simulate(from_seed(178)).violation or "")
 
 
 def test_a_bare_majority_may_be_slow_while_its_appends_are_damaged():
