@@ -137,6 +137,7 @@ def _pending_counts(pending: PendingSubmissions) -> Iterator[Count]:
 def _intake_counts(intake: Intake, log: Log) -> Iterator[Count]:
     mempool = intake.mempool
     yield "Mempool.size_bytes", mempool.size_bytes, _size(mempool._queue.values())
+    yield "Mempool._overflow_bytes", mempool._overflow_bytes, sum(mempool._overflow.values())
     stale = (mempool.authors.keys() | mempool.guarded) - mempool._queue.keys()
     yield "the number of authors without a queued transaction", len(stale), 0
     if intake._raft.leadership is intake._leadership and log.window_start <= log.applied_index + 1:

@@ -108,12 +108,15 @@ class Forwarding(Route):
         for transaction_id in self._unsent:
             raw = self._pending.raw_of(transaction_id)
             if raw is not None:
+                is_refused = self._pending.is_refused(transaction_id)
+                if transactions and is_refused != is_resent:
+                    break  # new writes must not share the precedence of a resend
                 size_bytes += len(raw)
                 if size_bytes > FORWARD_BYTES or len(transactions) == FORWARD_TRANSACTIONS:
                     break
                 transactions.append(raw)
                 authors.append(self._pending.author_of(transaction_id))
-                is_resent = is_resent or self._pending.is_refused(transaction_id)
+                is_resent = is_refused
                 self._pending.note_forward(transaction_id, number)
             taken += 1
         del self._unsent[:taken]

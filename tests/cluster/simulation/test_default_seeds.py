@@ -323,7 +323,7 @@ def test_the_retries_of_plain_records_share_one_deadline(monkeypatch):
 
 def test_a_flood_at_the_leader_does_not_starve_a_followers_accepted_write(monkeypatch):
     assert simulate(from_seed(178)).violation is None
-    monkeypatch.setattr("bitnexus.node.member.mempool.RESENT_FACTOR", 1)
+    monkeypatch.setattr("bitnexus.node.member.mempool.OVERFLOW_FACTOR", 0)
     assert "a request starves" in (simulate(from_seed(178)).violation or "")
 
 

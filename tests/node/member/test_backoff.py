@@ -18,7 +18,7 @@ NO_SPACE = NoSpaceError(Path("data"), free_bytes=0, needed_bytes=1)
 
 @pytest.fixture
 def network(monkeypatch):
-    monkeypatch.setattr("bitnexus.node.member.mempool.RESENT_FACTOR", 1)  # refuses resends too
+    monkeypatch.setattr("bitnexus.node.member.mempool.OVERFLOW_FACTOR", 0)  # refuses resends too
     network = ReplicaNetwork(limits=QueueLimits(transactions=3))
     network.elect()
     return network

@@ -67,4 +67,27 @@ def test_resent_transactions_are_limited_in_bytes_but_not_in_work():
     assert MAX_QUEUED_BLOCKS + 1 == new
     for number in range(300):
         mempool.add(b"resent %d" % number, large, is_resent=True)
-    assert 200 == len(mempool)
+    assert new + 100 == len(mempool)
+
+
+def test_overflow_takes_no_place_from_new_writes_and_is_freed_by_a_block():
+    mempool = Mempool(QueueLimits(transactions=1, size_bytes=3))
+    for _ in range(2):
+        assert mempool.add(b"first", b"abc")
+        assert mempool.add(b"resent", b"abc", is_resent=True)
+        mempool.remove([b"first"])
+        assert mempool.add(b"new", b"abc")
+        mempool.remove(mempool.next_block())
+
+
+def test_new_write_does_not_travel_with_a_resend():
+    network = ReplicaNetwork(limits=QueueLimits(transactions=2))
+    leader = network.elect()
+    follower = network.followers()[0]
+    fill_queue(network, follower, count(1_000))
+    network.submit(follower, transaction(1), wait=Wait.ACCEPTED)
+    network.settle()
+    network.submit(follower, transaction(2))
+    follower.reachable(leader.raft.member)  # resends everything in the next pump
+    network.settle()
+    assert [True, False] == list(map(leader.is_pending, ids(1, 2)))
