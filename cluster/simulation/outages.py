@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.simulation.disk import DiskFullness
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
+from bitnexus.cluster.simulation.limits import reduce_limits
 from bitnexus.cluster.simulation.strikes import POLL_US, find_leader, links_of
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.storage.errors import DamagedBlockError
@@ -93,10 +94,11 @@ def _fill_disks(world: Stage, _victim: Machine, members: Sequence[Machine]) -> I
 
 @contextmanager
 def _overload(_world: Stage, leader: Machine, _members: Sequence[Machine]) -> Iterator[None]:
-    """Keep the leader's queue full, as clients do that are faster than the leader."""
+    """Keep the leader's queue and its overflow full, as clients do that outpace the leader."""
     replica = leader.running
     replica.is_sealing_paused = True
-    yield
+    with reduce_limits({"OVERFLOW_FACTOR": 0}):
+        yield
     leader.call(lambda _: setattr(replica, "is_sealing_paused", False))
 
 
