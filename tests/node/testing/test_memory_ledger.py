@@ -286,3 +286,13 @@ def test_an_unclosed_async_ledger_is_collected_silently():
     asyncio.run(ledger.open_account("ada", currency="EUR"))
     del ledger
     gc.collect()  # a ResourceWarning fails the test
+
+
+@pytest.mark.asyncio
+async def test_an_unclosed_client_is_collected_silently_while_its_loop_runs():
+    async with AsyncMemoryLedger() as ledger:
+        await ledger.open_account("ada", currency="EUR")
+        await ledger.client(may="read").account("ada")
+        await asyncio.sleep(0)  # the loop still refers to the finished attempt
+        gc.collect()  # a ResourceWarning fails the test
+        assert 0 == (await ledger.account("ada")).balance
