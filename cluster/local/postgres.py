@@ -568,13 +568,21 @@ class SupervisedPostgres:
     """
 
     def __init__(
-        self, data_dir: Path, *, restart: bool, backoff: Backoff, report: Callable[[str], None]
+        self,
+        data_dir: Path,
+        *,
+        restart: bool,
+        backoff: Backoff,
+        report: Callable[[str], None],
+        on_end: Callable[[int, int], None] = lambda _pid, _status: None,
     ) -> None:
+        """`on_end` receives the process id and exit status of each ready server that exits."""
         self.dsn: str | None = None
         self._server = EmbeddedPostgres(data_dir, report=report)
         self._restart = restart
         self._backoff = backoff
         self._report = report
+        self._on_end = on_end
         self._stop_requested = asyncio.Event()
         self._watch: asyncio.Task[None] | None = None
 
@@ -611,9 +619,12 @@ class SupervisedPostgres:
         clock = asyncio.get_running_loop().time
         started = clock()
         while True:
+            pid = self.pid  # None after a failed restart
             status = await self._server.wait()
             if self._stop_requested.is_set():
                 return
+            if pid is not None:
+                self._on_end(pid, status)
             failure = f"PostgreSQL {describe_exit(status)}"
             if not self._restart:
                 self._report(f"{failure}: not restarting (--no-restart)")

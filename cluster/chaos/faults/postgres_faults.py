@@ -40,6 +40,7 @@ async def stop_postgres(context: FaultContext, injection: Injection) -> AsyncIte
         if (pid := context.site.pid(DATABASE)) is not None:
             send_signal(pid, signal.SIGQUIT)
             stopped.add(pid)
+            context.site.stopped_servers.add(pid)
         return bool(stopped)
 
     async def during() -> None:
