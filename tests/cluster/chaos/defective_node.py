@@ -37,6 +37,7 @@ def stale_reads():
 def early_acknowledgement():
     """Saves are reported as durable too early, so the latest saves are never on disk."""
     from bitnexus.node.index import process_handle as indexer  # noqa: PLC0415 - a node's own modules load under its own clock
+    from bitnexus.node.runtime import format_switch  # noqa: PLC0415 - a node's own modules load under its own clock
     from bitnexus.node.runtime import writer as saving  # noqa: PLC0415 - a node's own modules load under its own clock
 
     chains = []
@@ -62,8 +63,9 @@ def early_acknowledgement():
         request(self, min([index, *(chain.last_index for chain in chains)]))
 
     _replace(saving.WriterThread, "_work", work)
-    # Disable a safeguard: the indexer would stop the node when it misses an unsaved block.
+    # The indexer and the first format switch would stop the node when they miss an unsaved block.
     _replace(indexer.Indexer, "request", request_saved)
+    _replace(format_switch.NewChain, "initial_format", lambda self, _: self._wanted)
 
 
 def no_dedup():
