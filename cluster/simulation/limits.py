@@ -53,7 +53,7 @@ OTHER_LIMITS: Final = {
     "MAX_RANGE_BYTES": (2_000,),
     "FIRST_RANGE_BLOCKS": (1,),
     "RANGES_IN_FLIGHT and MAX_SERVINGS": (2, 1),
-    "MAX_LATE": (1, 0),
+    "MAX_LATE": (16, 10),  # one per peer, because a slow link can make every reply late
     "LARGE_REPLY_BYTES": (2_000,),
     "MAX_UNSAVED_BLOCKS": (4, 1),
     "SLICE_BYTES": (1_000, 0),

@@ -10,6 +10,7 @@ import pytest
 from bitnexus.cluster.simulation.campaign import KEY_STATES
 from bitnexus.cluster.simulation.clients import _is_resolved
 from bitnexus.cluster.simulation.faults import PROFILES, Scenario, SimulatedFault
+from bitnexus.cluster.simulation.limits import OTHER_LIMITS
 from bitnexus.cluster.simulation.plans import from_seed
 from bitnexus.cluster.simulation.world import WORKLOADS, World, simulate
 from bitnexus.consensus.accounts import follow_ups, sources
@@ -329,6 +330,12 @@ def test_a_flood_at_the_leader_does_not_starve_a_followers_accepted_write(monkey
 
 def test_a_bare_majority_may_be_slow_while_its_appends_are_damaged():
     assert simulate(from_seed(127053105)).violation is None
+
+
+def test_a_member_on_a_slow_link_catches_up_only_with_late_replies(monkeypatch):
+    assert simulate(from_seed(97992859)).violation is None
+    monkeypatch.setitem(OTHER_LIMITS, "MAX_LATE", (0, 0))
+    assert "must fetch through" in (simulate(from_seed(97992859)).violation or "")
 
 
 def test_the_reads_of_an_expiry_that_seals_nothing_are_no_leak():
