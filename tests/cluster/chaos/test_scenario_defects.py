@@ -21,6 +21,8 @@ from tests.cluster.simulation.defects import DEFECTS
 from tests.cluster.simulation.membership_defects import MEMBERSHIP_DEFECTS
 from tests.support.manual import text_of
 
+SEEDS = range(40)
+"""Some defects need a race, which only one seed in eight produces."""
 RECOVERY = "Recovery only"
 UNKNOWN_IDS = "A repeated id is recorded again"
 SIMULATED = {
@@ -64,7 +66,7 @@ def test_list_matches_the_scenario_files():
 def test_simulated_scenario_detects_its_defect(name, claim):
     """The same seed passes without the defect. It also passes without the scenario's faults."""
     file = find_scenario(name)
-    runs = [replace(from_file(file, seed=seed, source=""), workload="records") for seed in range(8)]
+    runs = (replace(from_file(file, seed=seed, source=""), workload="records") for seed in SEEDS)
     with PLANTED[SIMULATED[claim]].planted():
         found = (run for run in runs if simulate(run).violation)
         if claim != UNKNOWN_IDS:  # the clients repeat ids without any fault
