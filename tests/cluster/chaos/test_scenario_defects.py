@@ -21,8 +21,8 @@ from tests.cluster.simulation.defects import DEFECTS
 from tests.cluster.simulation.membership_defects import MEMBERSHIP_DEFECTS
 from tests.support.manual import text_of
 
-SEEDS = range(40)
-"""Some defects need a race, which only one seed in eight produces."""
+SEEDS = range(100)
+"""Some defects need a race, which only about one seed in twenty produces."""
 RECOVERY = "Recovery only"
 UNKNOWN_IDS = "A repeated id is recorded again"
 SIMULATED = {
