@@ -67,8 +67,8 @@ class Forwarding(Route):
         return True
 
     def resend(self, ids: Sequence[bytes], /) -> bool:
-        """Queue pending transactions again."""
-        self._unsent += ids
+        """Queue pending transactions again. The refused ones come last, to share a message."""
+        self._unsent += sorted(ids, key=self._pending.is_refused)
         return True
 
     def send_batch(self, batch: Submission, /) -> bool:

@@ -91,3 +91,20 @@ def test_new_write_does_not_travel_with_a_resend():
     follower.reachable(leader.raft.member)  # resends everything in the next pump
     network.settle()
     assert [True, False] == list(map(leader.is_pending, ids(1, 2)))
+
+
+def test_a_resend_needs_two_messages_however_its_refused_writes_alternate():
+    network = ReplicaNetwork()
+    leader = network.elect()
+    follower = network.followers()[0]
+    leader.is_sealing_paused = True
+    leader._intake.mempool.per_block = 1  # the leader now refuses only the large records
+    network.submit(leader, *map(transaction, range(1_000, 1_100)))
+    records = [transaction(number, "x" * (number % 2 * 1_100)) for number in range(1, 41)]
+    network.submit(follower, *records, wait=Wait.ACCEPTED)
+    network.settle()
+    sent = []
+    network.held = sent.append
+    network.run_for(RESEND_US + STEP_US)
+    forwards = [one for one in sent if isinstance(one, Forward)]
+    assert [(20, False), (20, True)] == [(len(one.transactions), one.is_resent) for one in forwards]
