@@ -314,7 +314,7 @@ class Administrator:
         """
         present, tip = self._watch.members.present, self._watch.committed[-1]
         up = [site.machine for site in self.sites if site.machine.replica is not None]
-        if any(machine.running.raft.role is Role.LEADER for machine in up):
+        if any(map(_has_committed_as_leader, up)):
             self._led_us = self._queue.now_us
         voters = [machine for machine in up if machine.member in present.voters]
         is_led = self._queue.now_us - self._led_us < LEADERLESS_US or len(voters) == 1
@@ -338,6 +338,12 @@ class Administrator:
 def _address(site: MemberSlot, base: int) -> str:
     """Return an address that no member has used before."""
     return f"127.0.0.1:{base + site.machine.number + 1 + 2_000 * site.generation}"
+
+
+def _has_committed_as_leader(machine: Machine) -> bool:
+    """Return whether a machine leads, and a majority therefore has every committed address."""
+    raft = machine.running.raft
+    return raft.role is Role.LEADER and raft.log.term_at(raft.log.commit_index) == raft.term
 
 
 def _listed(machine: Machine, others: list[Machine]) -> list[tuple[int, int, str]]:

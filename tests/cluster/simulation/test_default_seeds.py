@@ -338,6 +338,11 @@ def test_a_member_on_a_slow_link_catches_up_only_with_late_replies(monkeypatch):
     assert "must fetch through" in (simulate(from_seed(97992859)).violation or "")
 
 
+def test_the_operator_lets_a_moved_leader_commit_before_it_restarts_that_leader():
+    """The only other voter has not received the move, and a round trip takes 127 ms."""
+    assert simulate(from_seed(74345418)).violation is None
+
+
 def test_the_reads_of_an_expiry_that_seals_nothing_are_no_leak():
     """A lagging index lists holds that have ended, and no later block frees the leader's reads."""
     assert simulate(from_seed(940453)).violation is None
