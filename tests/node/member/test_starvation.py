@@ -106,5 +106,6 @@ def test_a_resend_needs_two_messages_however_its_refused_writes_alternate():
     sent = []
     network.held = sent.append
     network.run_for(RESEND_US + STEP_US)
-    forwards = [one for one in sent if isinstance(one, Forward)]
-    assert [(20, False), (20, True)] == [(len(one.transactions), one.is_resent) for one in forwards]
+    forwards = [message for message in sent if isinstance(message, Forward)]
+    assert [20, 20] == [len(message.transactions) for message in forwards]
+    assert [False, True] == [message.is_resent for message in forwards]
