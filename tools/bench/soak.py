@@ -174,17 +174,17 @@ class _Soak:
     def _resources(self) -> dict[str, float]:
         """Return the memory and descriptors of each node, and of the other kinds of processes."""
         trees = {name: self._stage.processes(name) for name in self._stage.urls}
+        # Backup processes are short-lived, so a chance overlap would set the peak of the children.
+        children = (pid for tree in trees.values() for pid in tree[1:])
+        indexes = [pid for pid in children if runs_module(pid, index.__name__)]
         kinds = {name: tree[:1] for name, tree in trees.items()} | {
-            "child": [pid for tree in trees.values() for pid in tree[1:]],
+            "child": indexes,
             "relay": [self._relay_pid],
             "client": [os.getpid()],
         }
         if not _descriptors(self._relay_pid):
             raise BenchError("the relay has exited")
         memory = {f"{kind} MiB": own_memory_mib(pids) for kind, pids in kinds.items()}
-        # Backup processes have their own column, because a chance overlap would set the peak.
-        indexes = [pid for pid in kinds["child"] if runs_module(pid, index.__name__)]
-        memory["child MiB"] = own_memory_mib(indexes)
         lasting = [*(tree[0] for tree in trees.values()), *indexes]
         memory["VmPTE KiB"] = sum(map(_page_tables_kib, lasting)) / len(trees)
         return memory | {

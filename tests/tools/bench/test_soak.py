@@ -62,6 +62,15 @@ async def test_backup_memory_is_the_peak_of_one_backup_process(monkeypatch):
     assert 45 == await run._watch_backups(seconds=4)
 
 
+def test_a_running_backup_does_not_add_to_the_descriptors_of_the_children(monkeypatch):
+    programs = {2: "bitnexus.node.index.process", 3: _PROGRAM}
+    monkeypatch.setattr(soak, "runs_module", lambda pid, name: name in programs[pid])
+    monkeypatch.setattr(soak, "_descriptors", lambda _pid: 11)
+    stage = Mock(urls=["node1"], processes=lambda _name: [1, 2, 3])
+    run = soak._Soak(stage, [], soak._Receiver(), 4)
+    assert 11 == run._resources()["child fds"]
+
+
 @pytest.mark.thorough
 @pytest.mark.postgres
 @pytest.mark.timeout(600)
