@@ -286,7 +286,7 @@ def test_a_leader_with_a_reduced_budget_may_expire_one_hold_per_block(monkeypatc
     monkeypatch.setattr(World, "_settle_accounts", settle_backlog)
     monkeypatch.setattr("bitnexus.cluster.simulation.world.EXPIRY_S", 0)
     run = replace(
-        MIXED, seed=239_780_236, profile="stalls", switches_first=True, abandons_writes=True
+        MIXED, seed=239_780_260, profile="stalls", switches_first=True, abandons_writes=True
     )
     assert simulate(run).violation is None
     assert backlogs[0] > 250
