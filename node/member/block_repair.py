@@ -89,6 +89,11 @@ class BlockRepair:
         self._damaged: OrderedDict[int, _Damage] = OrderedDict()
         """The damaged blocks in the order of their turns."""
         self._repairs: list[Block | Reread] = []
+        self._supplier: MemberId | None = None
+        """The member that supplied the last copy, and is asked first.
+
+        Adjacent blocks are repaired in sequence, so a member that is down could delay each block.
+        """
 
     @property
     def is_idle(self) -> bool:
@@ -171,7 +176,8 @@ class BlockRepair:
             damage.target = None
         for raw in reply.blocks[:1]:
             try:
-                self.offer(decode_block(raw))
+                if self.offer(decode_block(raw)):
+                    self._supplier = source
             except InvalidBlockError:
                 break  # the next member will be asked
         return is_pending
@@ -241,7 +247,7 @@ class BlockRepair:
             damage.is_missed = True
             self._repairs.append(Reread(index))
             return []
-        damage.target = self._random.choice(others)
+        damage.target = self._supplier if self._supplier in others else self._random.choice(others)
         damage.asked.add(damage.target)
         damage.deadline_us = now_us + ANSWER_TIMEOUT_US
         return [(damage.target, RepairRequest(index, wanted))]

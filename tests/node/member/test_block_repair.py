@@ -72,6 +72,18 @@ def test_late_reply_repairs_the_block(blocks):
     assert (blocks[5],) == repair.take_repairs()
 
 
+@pytest.mark.parametrize("down", [ONE, TWO], ids=["first", "second"])
+def test_a_member_that_is_down_delays_only_the_first_of_several_repairs(blocks, down):
+    repair, now_us = repair_of(blocks), 0
+    for index in range(LAST, 0, -1):
+        repair.note(index, "rot")
+        while (target := repair.step(now_us, PEERS, last_index=LAST)[0][0]) == down:
+            now_us += ANSWER_TIMEOUT_US
+        repair.arrived(target, reply(blocks[index], first=index))
+        repair.written(index, is_repaired=True)
+    assert now_us <= ANSWER_TIMEOUT_US
+
+
 def test_block_in_memory_is_repaired_without_a_peer(blocks):
     repair = repair_of(blocks, held=blocks[5])
     repair.note(5, "rot")
