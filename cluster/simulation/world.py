@@ -345,12 +345,9 @@ class World:
         within_s = PROGRESS_S + self._slack_s
         end_us = self.queue.now_us + within_s * MICROS_PER_SECOND
         # Probe reads first, because a read must not depend on a new write.
-        self.clients.probe(members)
-        self.queue.run_until(end_us, stop=lambda: not self.clients.probes_open)
-        self._check_probes("read", within_s)
-        self.clients.probe_writes(members)
-        self.queue.run_until(end_us, stop=lambda: not self.clients.probes_open)
-        self._check_probes("commit", within_s)
+        for what, probe in (("read", self.clients.probe), ("commit", self.clients.probe_writes)):
+            probe(members)
+            end_us = self._await_probes(what, end_us, within_s)
         settled_us = end_us + SETTLE_S * MICROS_PER_SECOND
         next_index = len(self.watch.committed)
 
@@ -364,11 +361,28 @@ class World:
         self.queue.run_until(settled_us, stop=lambda: not self._damaged())
         assert not self._damaged(), self._stuck("blocks are still damaged after healing")
 
-    def _check_probes(self, what: str, within_s: int) -> None:
-        names = ", ".join(self.clients.probes_open)
-        assert not names, self._stuck(
-            f"no {what} at some node {within_s} s after healing ({names})"
-        )
+    def _await_probes(self, what: str, end_us: int, within_s: int) -> int:
+        """Check that the probes finish by the deadline, and return that deadline.
+
+        With a reduced budget, each earlier write can need its own block. The deadline then moves
+        for as long as the backlog shrinks.
+        """
+        while True:
+            backlog = self._backlog()
+            self.queue.run_until(end_us, stop=lambda: not self.clients.probes_open)
+            if not (names := ", ".join(self.clients.probes_open)):
+                return end_us
+            has_more_time = self._has_reduced_budget and self._backlog() < backlog
+            assert has_more_time, self._stuck(
+                f"no {what} at some node {within_s} s after healing ({names})"
+            )
+            end_us += within_s * MICROS_PER_SECOND
+
+    def _backlog(self) -> int:
+        """Return the number of writes and committed blocks that the members have yet to process."""
+        blocks = len(self.watch.committed)
+        replicas = [one.replica for one in self._members() if one.replica is not None]
+        return sum(up.load.waiting + up.load.queued + blocks - up.applied_index for up in replicas)
 
     def _stuck(self, failure: str) -> str:
         return f"{failure}: {describe_nodes(self.machines)}"

@@ -295,8 +295,19 @@ def test_a_leader_with_a_reduced_budget_may_expire_one_hold_per_block(monkeypatc
 @pytest.mark.thorough
 def test_a_leader_with_a_reduced_budget_may_decide_one_retry_per_block():
     """The 457 retries take 40 s with this seed's budget, and 9 s with the production budget."""
-    run = replace(from_seed(211_697_866), nodes=3, seconds=9.0, clients=2)
-    assert simulate(replace(run, profile="chaos", workload="mixed")).violation is None
+    assert simulate(mixed_chaos(211_697_866)).violation is None
+
+
+def mixed_chaos(seed):
+    run = replace(from_seed(seed), nodes=3, seconds=9.0, clients=2)
+    return replace(run, profile="chaos", workload="mixed")
+
+
+@pytest.mark.thorough
+def test_a_probe_may_wait_behind_a_backlog_that_shrinks(monkeypatch):
+    assert simulate(mixed_chaos(122_655_409)).violation is None
+    monkeypatch.setattr(World, "_backlog", lambda _world: 0)
+    assert "no commit at some node" in simulate(mixed_chaos(122_655_409)).violation
 
 
 def test_a_reduced_budget_does_not_hide_a_stuck_retry():
