@@ -365,18 +365,21 @@ class World:
         """Check that the probes finish by the deadline, and return that deadline.
 
         With a reduced budget, each earlier write can need its own block. The deadline then moves
-        for as long as the backlog shrinks.
+        if the backlog has shrunk in the last second.
         """
+        clients, waited_s = self.clients, within_s
         while True:
+            self.queue.run_until(end_us - MICROS_PER_SECOND, stop=lambda: not clients.probes_open)
             backlog = self._backlog()
-            self.queue.run_until(end_us, stop=lambda: not self.clients.probes_open)
-            if not (names := ", ".join(self.clients.probes_open)):
+            self.queue.run_until(end_us, stop=lambda: not clients.probes_open)
+            if not (names := ", ".join(clients.probes_open)):
                 return end_us
             has_more_time = self._has_reduced_budget and self._backlog() < backlog
             assert has_more_time, self._stuck(
-                f"no {what} at some node {within_s} s after healing ({names})"
+                f"no {what} at some node {waited_s} s after healing ({names})"
             )
             end_us += within_s * MICROS_PER_SECOND
+            waited_s += within_s
 
     def _backlog(self) -> int:
         """Return the number of writes and committed blocks that the members have yet to process."""

@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from bitnexus.cluster.simulation.campaign import KEY_STATES
-from bitnexus.cluster.simulation.clients import _is_resolved
+from bitnexus.cluster.simulation.clients import Clients, _is_resolved
 from bitnexus.cluster.simulation.faults import PROFILES, Scenario, SimulatedFault
 from bitnexus.cluster.simulation.limits import OTHER_LIMITS
 from bitnexus.cluster.simulation.plans import from_seed
@@ -308,6 +308,18 @@ def test_a_probe_may_wait_behind_a_backlog_that_shrinks(monkeypatch):
     assert simulate(mixed_chaos(122_655_409)).violation is None
     monkeypatch.setattr(World, "_backlog", lambda _world: 0)
     assert "no commit at some node" in simulate(mixed_chaos(122_655_409)).violation
+
+
+def test_a_backlog_that_has_drained_does_not_excuse_a_late_probe(monkeypatch):
+    probe_read = Clients._probe_read
+
+    def probe_late(clients, *given):
+        clients.queue.after(8_000_000, lambda: probe_read(clients, *given))
+
+    monkeypatch.setattr(Clients, "_probe_read", probe_late)
+    world = World(replace(from_seed(54), seconds=1.0), readable=False)
+    assert world._has_reduced_budget
+    assert "no read at some node 5 s after healing" in simulate(world.scenario).violation
 
 
 def test_a_reduced_budget_does_not_hide_a_stuck_retry():
