@@ -50,6 +50,8 @@ class BareMajority:
         self._events: Counter[str] = Counter()
         self._began_us = 0
         self._earlier_rejoins = 0
+        self._blocks = self._grown_us = 0
+        """The length of the committed chain, and the time of the probe that first saw it."""
 
     def maybe_begin(self, event: str, machine: Machine) -> None:
         """Sometimes begin after an event at `machine`. Rare kinds of event are preferred."""
@@ -106,6 +108,11 @@ class BareMajority:
             world.network.is_reliable = True
             self._began_us = world.queue.now_us
             is_late = False
+        if self._blocks < len(world.watch.committed):
+            self._blocks, self._grown_us = len(world.watch.committed), world.queue.now_us
+        if is_late and written and world.scenario.has_reduced_budget:
+            # The probe can wait behind a backlog, from which the majority commits steadily.
+            has_committed = world.queue.now_us - self._grown_us < MICROS_PER_SECOND
         is_excused = is_late and self._has_missed_move()
         world.trace.coverage["bare majorities that lacked a voter's address"] += is_excused
         if has_committed or is_excused or not self._is_survivable(self.lost):

@@ -14,6 +14,7 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.simulation.conditions import Conditions, draw_conditions
+from bitnexus.cluster.simulation.limits import SLOWING_LIMITS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -229,6 +230,10 @@ class Scenario:
     @cached_property
     def conditions(self) -> Conditions:
         return draw_conditions(self.stream, self.workload, varies_all=self.varies_conditions)
+
+    @property
+    def has_reduced_budget(self) -> bool:
+        return self.workload != "records" and not SLOWING_LIMITS.isdisjoint(self.conditions.limits)
 
     @property
     def warm_up_s(self) -> float:

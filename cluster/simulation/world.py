@@ -88,8 +88,6 @@ SHORT_RUN_S: Final = 10
 NAMED: Final = 3
 SPARES: Final = 2
 """The number of spare machines in addition to the initial members."""
-SLOWING_LIMITS: Final = frozenset({"WORK_PER_PUMP_US", "DECISIONS_PER_BLOCK", "EXPIRIES_PER_BLOCK"})
-"""With these limits reduced, a backlog of operations can take a block for each operation."""
 FAILURES: Final = (
     AssertionError,
     ArithmeticError,
@@ -149,8 +147,6 @@ class World:
         self.limits = scenario.conditions.queue
         self.reduced = scenario.conditions.limits
         self._is_after_outage = False
-        has_accounts = scenario.workload != "records"
-        self._has_reduced_budget = has_accounts and not SLOWING_LIMITS.isdisjoint(self.reduced)
         self._books_random = scenario.stream("damaged results")
         self._deferrals = scenario.stream("deferred expiries")
         self._flush_us = LAGGING_FLUSH_US if scenario.conditions.is_index_lagging else FLUSH_US
@@ -343,11 +339,17 @@ class World:
         """Check that every node serves reads and writes, and that all heads converge."""
         members = self._members()
         within_s = PROGRESS_S + self._slack_s
-        end_us = self.queue.now_us + within_s * MICROS_PER_SECOND
+        began_us = self.queue.now_us
+        end_us = began_us + within_s * MICROS_PER_SECOND
         # Probe reads first, because a read must not depend on a new write.
         for what, probe in (("read", self.clients.probe), ("commit", self.clients.probe_writes)):
             probe(members)
-            end_us = self._await_probes(what, end_us, within_s)
+            end_us = self._run_until(lambda: not self.clients.probes_open, end_us, within_s)
+            waited_s = (end_us - began_us) // MICROS_PER_SECOND
+            names = ", ".join(self.clients.probes_open)
+            assert not names, self._stuck(
+                f"no {what} at some node {waited_s} s after healing ({names})"
+            )
         settled_us = end_us + SETTLE_S * MICROS_PER_SECOND
         next_index = len(self.watch.committed)
 
@@ -356,30 +358,24 @@ class World:
             is_slow = self.scenario.conditions.slack_s > 0
             return _have_same_head(members) or (is_slow and _have_applied(members, next_index))
 
-        self.queue.run_until(settled_us, stop=has_converged)
+        settled_us = self._run_until(has_converged, settled_us, SETTLE_S)
         assert has_converged(), self._stuck("the nodes' heads still differ after healing")
         self.queue.run_until(settled_us, stop=lambda: not self._damaged())
         assert not self._damaged(), self._stuck("blocks are still damaged after healing")
 
-    def _await_probes(self, what: str, end_us: int, within_s: int) -> int:
-        """Check that the probes finish by the deadline, and return that deadline.
+    def _run_until(self, is_done: Callable[[], bool], end_us: int, step_s: int) -> int:
+        """Run until `is_done` or the deadline, and return that deadline.
 
         With a reduced budget, each earlier write can need its own block. The deadline then moves
-        if the backlog has shrunk in the last second.
+        by `step_s` if the backlog has shrunk in the last second.
         """
-        clients, waited_s = self.clients, within_s
         while True:
-            self.queue.run_until(end_us - MICROS_PER_SECOND, stop=lambda: not clients.probes_open)
+            self.queue.run_until(end_us - MICROS_PER_SECOND, stop=is_done)
             backlog = self._backlog()
-            self.queue.run_until(end_us, stop=lambda: not clients.probes_open)
-            if not (names := ", ".join(clients.probes_open)):
+            self.queue.run_until(end_us, stop=is_done)
+            if is_done() or not self.scenario.has_reduced_budget or self._backlog() >= backlog:
                 return end_us
-            has_more_time = self._has_reduced_budget and self._backlog() < backlog
-            assert has_more_time, self._stuck(
-                f"no {what} at some node {waited_s} s after healing ({names})"
-            )
-            end_us += within_s * MICROS_PER_SECOND
-            waited_s += within_s
+            end_us += step_s * MICROS_PER_SECOND
 
     def _backlog(self) -> int:
         """Return the number of writes and committed blocks that the members have yet to process."""
@@ -400,7 +396,7 @@ class World:
         wanted = self.clients.chain_format
         # With a reduced budget, each hold can need its own slice, pause and block.
         block_us = SLICE_US * TIME_PER_WORK + self.scenario.conditions.round_trip_us
-        per_hold_us = block_us if self._has_reduced_budget else 0
+        per_hold_us = block_us if self.scenario.has_reduced_budget else 0
         backlog = 0
         while (overdue := watch.replay.overdue(due_us)) or watch.chain_format < wanted:
             backlog = max(backlog, len(overdue))
@@ -456,13 +452,17 @@ class World:
             ids = [transaction_id(offers[0][1]).hex()[:8] for offers in clients.unresolved]
             return f"a retry has no outcome ({_first(ids)})"
 
-        def has_fewer_than(count: int) -> bool:
-            return len(clients.unresolved) < count
+        def has_progress(count: int, backlog: int, late_us: int) -> bool:
+            is_late = self.queue.now_us >= late_us
+            return len(clients.unresolved) < count or (is_late and self._backlog() < backlog)
 
-        # A reduced budget can allow one retry per block, so each outcome restarts the wait.
+        # A reduced budget can allow one write per block, so each outcome restarts the wait. So does
+        # a shorter backlog, because the retries wait behind the earlier writes.
         while clients.unresolved:
-            count = len(clients.unresolved) if self._has_reduced_budget else 1
-            self._await(partial(has_fewer_than, count), failure)
+            is_reduced = self.scenario.has_reduced_budget
+            count, backlog = (len(clients.unresolved), self._backlog()) if is_reduced else (1, 0)
+            late_us = self.queue.now_us + (PROGRESS_S + self._slack_s) * MICROS_PER_SECOND
+            self._await(partial(has_progress, count, backlog, late_us), failure)
 
     def _check_leaks(self) -> None:
         """Check that all requests finish, and that each member then holds only its caches."""

@@ -304,10 +304,25 @@ def mixed_chaos(seed):
 
 
 @pytest.mark.thorough
-def test_a_probe_may_wait_behind_a_backlog_that_shrinks(monkeypatch):
-    assert simulate(mixed_chaos(122_655_409)).violation is None
+@pytest.mark.parametrize(
+    ("seed", "violation"),
+    [
+        (122_655_409, "no commit at some node"),
+        (122_655_482, "a retry has no outcome"),
+        (122_656_012, "heads still differ"),
+    ],
+)
+def test_a_check_waits_for_a_backlog_that_shrinks(monkeypatch, seed, violation):
+    assert simulate(mixed_chaos(seed)).violation is None
     monkeypatch.setattr(World, "_backlog", lambda _world: 0)
-    assert "no commit at some node" in simulate(mixed_chaos(122_655_409)).violation
+    assert violation in simulate(mixed_chaos(seed)).violation
+
+
+@pytest.mark.thorough
+def test_a_bare_majority_may_commit_a_backlog_before_the_probe(monkeypatch):
+    assert simulate(mixed_chaos(122_655_824)).violation is None
+    monkeypatch.setattr(Scenario, "has_reduced_budget", False)
+    assert "no commit in 15 s without node2" in simulate(mixed_chaos(122_655_824)).violation
 
 
 def test_a_backlog_that_has_drained_does_not_excuse_a_late_probe(monkeypatch):
@@ -317,16 +332,16 @@ def test_a_backlog_that_has_drained_does_not_excuse_a_late_probe(monkeypatch):
         clients.queue.after(8_000_000, lambda: probe_read(clients, *given))
 
     monkeypatch.setattr(Clients, "_probe_read", probe_late)
-    world = World(replace(from_seed(54), seconds=1.0), readable=False)
-    assert world._has_reduced_budget
-    assert "no read at some node 5 s after healing" in simulate(world.scenario).violation
+    run = replace(from_seed(54), seconds=1.0)
+    assert run.has_reduced_budget
+    assert "no read at some node 5 s after healing" in simulate(run).violation
 
 
 def test_a_reduced_budget_does_not_hide_a_stuck_retry():
-    worlds = (World(from_seed(seed), readable=False) for seed in range(100))
+    runs = map(from_seed, range(100))
     violation = "a retry has no outcome"
     with Defect(violation, (PLANTS[violation][1:],), violation).planted():
-        results = (simulate(world.scenario) for world in worlds if world._has_reduced_budget)
+        results = (simulate(run) for run in runs if run.has_reduced_budget)
         assert any(violation in (result.violation or "") for result in results)
 
 
