@@ -2,11 +2,13 @@
 
 import asyncio
 import shutil
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
 
 from bitnexus.node.protocol.outcomes import RefusedError
+from bitnexus.node.runtime.monitors.history_watch import HistoryMonitor
 from bitnexus.node.runtime.node import Node
 from tests.node.cli_stage import run
 from tests.node.probes import alarm_codes, record
@@ -84,6 +86,18 @@ async def test_an_empty_copy_confirms_nothing(tmp_path, copy, remedy):
     if remedy == "delete the file":
         (config.data_dir / "chain-origin").unlink()
     await write_session([config], **(copy if remedy == "delete the file" else {}))
+
+
+async def test_the_start_waits_for_the_comparison_even_if_no_check_suspends(
+    tmp_path, copy, monkeypatch
+):
+    """A check in a thread does not suspend its caller if the thread finishes first."""
+    (config,) = cluster_folders(tmp_path, 1)
+    await write_session([config])
+    move(config)
+    monkeypatch.setattr(HistoryMonitor, "check_first", AsyncMock())
+    async with Node(replace(config, **copy)) as node:
+        assert "PENDING" in alarm_codes(node)
 
 
 async def test_a_write_that_times_out_names_the_copied_chain(tmp_path, mount):
