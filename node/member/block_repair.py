@@ -53,6 +53,7 @@ class _Damage:
     asked: set[MemberId] = field(default_factory=set)
     """The members asked in the current round."""
     target: MemberId | None = None
+    sent_us: int = 0
     deadline_us: int = 0
     """When the request to `target` counts as lost."""
     backoff: Backoff = field(default_factory=Backoff)
@@ -164,7 +165,7 @@ class BlockRepair:
         due_us = (one.due_us for one in self._damaged.values() if one.due_us > now_us)
         return min(due_us, default=NEVER_US)
 
-    def arrived(self, source: MemberId, reply: BlocksReply) -> bool:
+    def arrived(self, source: MemberId, reply: BlocksReply, now_us: int) -> bool:
         """Process a reply. Return False if it does not match a pending repair request.
 
         The block of a late reply is used too, because every reply is late on a slow link.
@@ -177,7 +178,7 @@ class BlockRepair:
         for raw in reply.blocks[:1]:
             try:
                 if self.offer(decode_block(raw)):
-                    self._supplier = source
+                    self._note_supplier(source, damage.sent_us, now_us)
             except InvalidBlockError:
                 break  # the next member will be asked
         return is_pending
@@ -227,6 +228,13 @@ class BlockRepair:
             damage.is_found = False
             damage.backoff = Backoff(due_us=now_us + LONGEST_PAUSE_US)
 
+    def _note_supplier(self, source: MemberId, sent_us: int, now_us: int) -> None:
+        """Restart the timeouts of the replies that may be queued behind a copy on a slow link."""
+        self._supplier = source
+        for damage in self._damaged.values():
+            if damage.target == source and damage.sent_us >= sent_us:
+                damage.deadline_us = now_us + ANSWER_TIMEOUT_US
+
     def _wanted(self, index: int) -> bytes | None:
         """Return the hash to request, or None if the block is in memory or its hash is unknown."""
         held = self._held(index)
@@ -249,7 +257,7 @@ class BlockRepair:
             return []
         damage.target = self._supplier if self._supplier in others else self._random.choice(others)
         damage.asked.add(damage.target)
-        damage.deadline_us = now_us + ANSWER_TIMEOUT_US
+        damage.sent_us, damage.deadline_us = now_us, now_us + ANSWER_TIMEOUT_US
         return [(damage.target, RepairRequest(index, wanted))]
 
 

@@ -185,7 +185,7 @@ class BlockFetcher:
 
     def on_reply(self, source: MemberId, reply: BlocksReply, now_us: int) -> None:
         """Pass a reply to block repair if it matches a repair request, else to catch-up."""
-        if self.block_repair.arrived(source, reply):
+        if self.block_repair.arrived(source, reply, now_us):
             return
         self._catch_up.arrived(source, reply, now_us)
 

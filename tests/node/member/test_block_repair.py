@@ -50,7 +50,7 @@ def test_block_is_requested_by_hash_and_restored(blocks):
     assert [] == repair.step(1, PEERS, last_index=LAST)
     assert "cannot read block 5" in str(repair.alarm(()))
 
-    assert repair.arrived(target, reply(blocks[5], first=5))
+    assert repair.arrived(target, reply(blocks[5], first=5), 1)
     assert (blocks[5],) == repair.take_repairs()
     assert () == repair.take_repairs()
     assert [5] == repair.damaged
@@ -68,7 +68,7 @@ def test_late_reply_repairs_the_block(blocks):
     repair.note(5, "rot")
     ((target, _),) = repair.step(0, PEERS, last_index=LAST)
     repair.step(ANSWER_TIMEOUT_US, PEERS, last_index=LAST)
-    repair.arrived(target, reply(blocks[5], first=5))
+    repair.arrived(target, reply(blocks[5], first=5), 1)
     assert (blocks[5],) == repair.take_repairs()
 
 
@@ -79,9 +79,21 @@ def test_a_member_that_is_down_delays_only_the_first_of_several_repairs(blocks, 
         repair.note(index, "rot")
         while (target := repair.step(now_us, PEERS, last_index=LAST)[0][0]) == down:
             now_us += ANSWER_TIMEOUT_US
-        repair.arrived(target, reply(blocks[index], first=index))
+        repair.arrived(target, reply(blocks[index], first=index), now_us)
         repair.written(index, is_repaired=True)
     assert now_us <= ANSWER_TIMEOUT_US
+
+
+@pytest.mark.parametrize(("supplied", "repeated"), [(3, []), (5, [3])])
+def test_a_copy_extends_only_the_timeouts_of_later_requests(blocks, supplied, repeated):
+    """A later reply may be queued behind the copy, but an earlier reply is lost."""
+    repair = repair_of(blocks)
+    for now_us, index in enumerate((3, 5)):
+        repair.note(index, "rot")
+        repair.step(now_us, {ONE}, last_index=LAST)
+    repair.arrived(ONE, reply(blocks[supplied], first=supplied), ANSWER_TIMEOUT_US - 1)
+    requests = repair.step(ANSWER_TIMEOUT_US + 1, PEERS, last_index=LAST)
+    assert repeated == [request.index for _, request in requests]
 
 
 def test_block_in_memory_is_repaired_without_a_peer(blocks):
@@ -102,11 +114,11 @@ def test_only_the_identical_block_is_accepted(blocks):
         repair = repair_of(blocks)
         repair.note(5, "rot")
         ((first, _),) = repair.step(0, PEERS, last_index=LAST)
-        assert repair.arrived(first, BlocksReply(1, 5, LAST, (raw,)))
+        assert repair.arrived(first, BlocksReply(1, 5, LAST, (raw,)), 1)
         assert () == repair.take_repairs()
         ((second, _),) = repair.step(1, PEERS, last_index=LAST)
         assert {ONE, TWO} == {first, second}
-        assert repair.arrived(second, reply(right, first=5))
+        assert repair.arrived(second, reply(right, first=5), 1)
         assert (right,) == repair.take_repairs()
 
 
@@ -116,8 +128,8 @@ def test_unsolicited_replies_are_not_used_for_repair(blocks):
     repair.note(5, "rot")
     ((target, _),) = repair.step(0, PEERS, last_index=LAST)
     (stranger,) = PEERS - {target}
-    assert not repair.arrived(stranger, reply(blocks[5], first=5))
-    assert not repair.arrived(target, reply(blocks[6], first=6))
+    assert not repair.arrived(stranger, reply(blocks[5], first=5), 1)
+    assert not repair.arrived(target, reply(blocks[6], first=6), 1)
 
 
 def test_block_that_no_peer_has_is_named_and_requested_again(blocks):
@@ -172,7 +184,7 @@ def test_repair_is_retried_after_a_full_disk(blocks):
     repair = repair_of(blocks)
     repair.note(5, "rot")
     ((target, _),) = repair.step(0, PEERS, last_index=LAST)
-    assert repair.arrived(target, reply(blocks[5], first=5))
+    assert repair.arrived(target, reply(blocks[5], first=5), 1)
     assert (blocks[5],) == repair.take_repairs()
     repair.unwritten(5, 1)
     repair.unwritten(6, 1)
