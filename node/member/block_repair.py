@@ -91,7 +91,7 @@ class BlockRepair:
         """The damaged blocks in the order of their turns."""
         self._repairs: list[Block | Reread] = []
         self._supplier: MemberId | None = None
-        """The member that supplied the last copy, and is asked first.
+        """The member that supplied the last copy. It is asked first, unless it has a request.
 
         Adjacent blocks are repaired in sequence, so a member that is down could delay each block.
         """
@@ -177,7 +177,7 @@ class BlockRepair:
             damage.target = None
         for raw in reply.blocks[:1]:
             try:
-                if self.offer(decode_block(raw)):
+                if self.offer(decode_block(raw)) and source in damage.asked:
                     self._note_supplier(source, damage.sent_us, now_us)
             except InvalidBlockError:
                 break  # the next member will be asked
@@ -255,7 +255,8 @@ class BlockRepair:
             damage.is_missed = True
             self._repairs.append(Reread(index))
             return []
-        damage.target = self._supplier if self._supplier in others else self._random.choice(others)
+        idle = set(others) - {one.target for one in self._damaged.values()}
+        damage.target = self._supplier if self._supplier in idle else self._random.choice(others)
         damage.asked.add(damage.target)
         damage.sent_us, damage.deadline_us = now_us, now_us + ANSWER_TIMEOUT_US
         return [(damage.target, RepairRequest(index, wanted))]

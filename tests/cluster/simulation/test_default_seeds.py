@@ -305,17 +305,20 @@ def mixed_chaos(seed):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(
-    ("seed", "violation"),
+    ("seed", "seconds", "violation"),
     [
-        (122_655_409, "no commit at some node"),
-        (122_655_482, "a retry has no outcome"),
-        (122_656_012, "heads still differ"),
+        (122_655_409, 9.0, "no commit at some node"),
+        (122_655_409, 9.0, "heads still differ"),
+        (122_655_482, 12.0, "a retry has no outcome"),
     ],
 )
-def test_a_check_waits_for_a_backlog_that_shrinks(monkeypatch, seed, violation):
-    assert simulate(mixed_chaos(seed)).violation is None
+def test_a_check_waits_for_a_backlog_that_shrinks(monkeypatch, seed, seconds, violation):
+    if violation == "heads still differ":  # the probes would wait for the backlog first
+        monkeypatch.setattr(Clients, "probe_writes", lambda *_: None)
+    run = replace(mixed_chaos(seed), seconds=seconds)
+    assert simulate(run).violation is None
     monkeypatch.setattr(World, "_backlog", lambda _world: 0)
-    assert violation in simulate(mixed_chaos(seed)).violation
+    assert violation in simulate(run).violation
 
 
 @pytest.mark.thorough

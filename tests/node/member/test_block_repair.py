@@ -96,6 +96,27 @@ def test_a_copy_extends_only_the_timeouts_of_later_requests(blocks, supplied, re
     assert repeated == [request.index for _, request in requests]
 
 
+def test_an_unsolicited_copy_extends_no_timeout(blocks):
+    repair = repair_of(blocks)
+    repair.note(3, "rot")
+    repair.step(0, {ONE}, last_index=LAST)
+    repair.note(5, "rot")
+    repair.arrived(ONE, reply(blocks[5], first=5), ANSWER_TIMEOUT_US - 1)
+    requests = repair.step(ANSWER_TIMEOUT_US, PEERS, last_index=LAST)
+    assert [(TWO, RepairRequest(3, blocks[3].hash))] == requests
+
+
+def test_a_supplier_does_not_get_all_concurrent_requests(blocks):
+    """Another member may be faster."""
+    repair = repair_of(blocks)
+    repair.note(LAST, "rot")
+    repair.step(0, {ONE}, last_index=LAST)
+    repair.arrived(ONE, reply(blocks[LAST], first=LAST), 1)
+    for index in range(1, MAX_ASKED + 1):
+        repair.note(index, "rot")
+    assert PEERS == {target for target, _ in repair.step(1, PEERS, last_index=LAST)}
+
+
 def test_block_in_memory_is_repaired_without_a_peer(blocks):
     repair = repair_of(blocks, held=blocks[5])
     repair.note(5, "rot")
