@@ -255,7 +255,7 @@ class BlockRepair:
             damage.is_missed = True
             self._repairs.append(Reread(index))
             return []
-        idle = set(others) - {one.target for one in self._damaged.values()}
+        idle = set(others) - {repair.target for repair in self._damaged.values()}
         damage.target = self._supplier if self._supplier in idle else self._random.choice(others)
         damage.asked.add(damage.target)
         damage.sent_us, damage.deadline_us = now_us, now_us + ANSWER_TIMEOUT_US
