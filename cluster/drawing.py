@@ -3,15 +3,11 @@
 A chart is a vertical stack of line panels and bar lanes that share one horizontal axis.
 """
 
-from __future__ import annotations
-
 import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from html import escape
-from typing import TYPE_CHECKING, Final, NamedTuple, Self
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final, NamedTuple, Self
 
 WIDTH: Final = 1120
 _PANEL: Final = 160

@@ -5,25 +5,18 @@ signer through every membership change. A current or former member must have sig
 and a consistency proof must link the two heads.
 """
 
-from __future__ import annotations
-
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
+from bitnexus.consensus.membership.members import Member
 from bitnexus.node.client.calls.proofs import genesis_id
 from bitnexus.node.client.errors import ProtocolError
-from bitnexus.node.proofs.signed_head import HeadError, origin_of, parse_head
+from bitnexus.node.proofs.anchor import Recovery
+from bitnexus.node.proofs.cosignatures import Cosignature
+from bitnexus.node.proofs.policy import Policy
+from bitnexus.node.proofs.signed_head import Head, HeadError, origin_of, parse_head
 from bitnexus.node.proofs.verify import ProofError
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.proofs.anchor import Recovery
-    from bitnexus.node.proofs.cosignatures import Cosignature
-    from bitnexus.node.proofs.policy import Policy
-    from bitnexus.node.proofs.signed_head import Head
+lazy from bitnexus.node.client.ledger import LedgerClient
 
 
 class KeptHeadError(Exception):

@@ -4,19 +4,15 @@ The server must present the certificate from the node's own certificate file. Th
 and no host name, so it also works with a private CA, an expired certificate or a moved node.
 """
 
-from __future__ import annotations
+from pathlib import Path
 
-from typing import TYPE_CHECKING
+lazy from cryptography import x509
+lazy from cryptography.hazmat.primitives.serialization import Encoding
+lazy from cryptography.x509 import Certificate
 
+from bitnexus.node.config import NodeConfig
 from bitnexus.node.peers.http_place import local_address
 from bitnexus.node.peers.probe import probe
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from cryptography.x509 import Certificate
-
-    from bitnexus.node.config import NodeConfig
 
 
 class NoResponseError(Exception):
@@ -41,8 +37,6 @@ def get(
 
 def certifies(file: Path, host: str) -> bool:
     """Return whether the certificate in a PEM file is valid for a host name or an IP address."""
-    from cryptography import x509
-
     names = {
         str(name.value).lower()
         for extension in _leaf(file).extensions
@@ -53,12 +47,8 @@ def certifies(file: Path, host: str) -> bool:
 
 
 def _der(file: Path) -> bytes:
-    from cryptography.hazmat.primitives.serialization import Encoding
-
     return _leaf(file).public_bytes(Encoding.DER)
 
 
 def _leaf(file: Path) -> Certificate:
-    from cryptography import x509
-
     return x509.load_pem_x509_certificates(file.read_bytes())[0]

@@ -1,9 +1,9 @@
 """Reads member files, adds learners, and finds the leader's view of the members."""
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 import msgspec
 
@@ -11,16 +11,10 @@ from bitnexus.cluster.calls import open_client
 from bitnexus.cluster.files import reading
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.client.errors import LedgerClientError
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import url_of
 from bitnexus.node.protocol.shapes import Cluster, MembersChanged, MemberState, NewMember
 from bitnexus.node.system.files.text import read_text
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from pathlib import Path
-
-    from bitnexus.node.client.ledger import LedgerClient
-
 
 POLL_S: Final = 0.2
 LEADER_POLL_TIMEOUT_S: Final = 1.0

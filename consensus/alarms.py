@@ -4,8 +4,6 @@ Logs, responses and other nodes receive only an alarm's text, which starts with 
 docs/operate/alarms.md has the remedy for each code.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

@@ -3,18 +3,18 @@
 This module also re-exports the names of `consensus.transaction`.
 """
 
-from __future__ import annotations
-
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum, unique
 from hashlib import sha256, shake_256
 from itertools import chain, count
+from random import Random
 from struct import unpack
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import msgspec
 from nacl.exceptions import BadSignatureError
-from nacl.signing import VerifyKey
+from nacl.signing import SigningKey, VerifyKey
 
 from bitnexus.consensus.decisions import SALT_BYTES
 from bitnexus.consensus.leaves import root_of_block
@@ -39,12 +39,6 @@ from bitnexus.consensus.transaction import (
     transaction_id,
     transaction_ids,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Sequence
-    from random import Random
-
-    from nacl.signing import SigningKey
 
 __all__ = [
     "FORMAT_VERSION",

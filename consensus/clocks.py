@@ -8,16 +8,11 @@ their time in vote requests, so that a former leader's clock is known. Safety an
 depend on this, because followers never compare a block with their own clock.
 """
 
-from __future__ import annotations
+from collections.abc import Collection
+from typing import Final
 
-from typing import TYPE_CHECKING, Final
-
+from bitnexus.consensus.messages import MemberId
 from bitnexus.consensus.quorum import majority_index, majority_of
-
-if TYPE_CHECKING:
-    from collections.abc import Collection
-
-    from bitnexus.consensus.messages import MemberId
 
 TOLERANCE_US: Final = 1_000_000
 """Maximum skew between correct clocks, including the delay of messages and saves."""

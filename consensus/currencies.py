@@ -4,12 +4,8 @@ The table is in the code, not in a library, because every node must read an amou
 It omits the codes for which the standard defines no minor unit, such as XAU (gold).
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
+from collections.abc import Mapping
+from typing import Final
 
 _CODES_BY_DECIMALS: Final = {
     0: "BIF CLP DJF GNF ISK JPY KMF KRW PYG RWF UGX UYI VND VUV XAF XOF XPF",

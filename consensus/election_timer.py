@@ -1,13 +1,9 @@
 """The election timer, which decides when a member campaigns and whether its leader is alive."""
 
-from __future__ import annotations
+from random import Random
+from typing import Final
 
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from random import Random
-
-    from bitnexus.consensus.leadership import RaftConfig
+from bitnexus.consensus.leadership import RaftConfig
 
 NOT_STARTED: Final = -1
 

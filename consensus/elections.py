@@ -3,14 +3,9 @@
 Campaigning, voting and role changes are in `consensus.raft`.
 """
 
-from __future__ import annotations
+from typing import Final
 
-from typing import TYPE_CHECKING, Final
-
-from bitnexus.consensus.messages import PreVoteRequest, VoteRequest
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.messages import RaftMessage
+from bitnexus.consensus.messages import PreVoteRequest, RaftMessage, VoteRequest
 
 LEARNER_TIMEOUT_FACTOR: Final = 10
 """The number of maximum election timeouts without a leader after which a learner campaigns."""

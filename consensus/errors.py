@@ -1,7 +1,5 @@
 """The base class of the errors that applications catch."""
 
-from __future__ import annotations
-
 import copyreg
 
 

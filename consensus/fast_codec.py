@@ -6,10 +6,9 @@ here proves that the transactions are valid, but failure is inconclusive. The ca
 `check_transaction` on each transaction, which also reports the error.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterable, Sequence
 from types import GenericAlias
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec import Meta
@@ -23,9 +22,6 @@ from bitnexus.consensus.block import (
 )
 from bitnexus.consensus.compiled import LIBRARY, find_users, packed
 from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER, MAX_PAYLOAD_DEPTH
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
 
 _DEPTH: Final = 4
 """Maximum nesting depth of a plain payload. The decoder's type doubles with each level."""

@@ -5,15 +5,11 @@ transaction. `_hashing.c` hashes up to 16 messages in parallel. The Python funct
 small inputs and systems without the C library.
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.compiled import LIBRARY, hash_leaves
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 HASH_BYTES: Final = 32
 FEW: Final = 4

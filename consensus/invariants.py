@@ -4,19 +4,13 @@ Tests and simulations call these functions after every event. Each assertion nam
 it checks (paper, figure 3; proofs in dissertation §3.6).
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import combinations
-from typing import TYPE_CHECKING
 
+from bitnexus.consensus.messages import MemberId
+from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.ready import Role
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.consensus.raft import Raft
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,8 +5,6 @@ the round began, and "if the last round lasts less than an election timeout, the
 the new server to the cluster".
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -1,18 +1,13 @@
 """The Merkle leaves and the root of a block's transactions. `decisions.py` defines the leaves."""
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from itertools import islice
-from typing import TYPE_CHECKING
 
 from bitnexus.consensus.compiled import LIBRARY, hash_decisions
 from bitnexus.consensus.decisions import RECORD_MARK, decode_stored, has_decisions, is_decision
 from bitnexus.consensus.hashing import leaf_hashes
 from bitnexus.consensus.merkle import transactions_root
 from bitnexus.consensus.payload import ENCODER, InvalidTransactionError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 
 def root_of_block(transactions: Sequence[bytes]) -> bytes:

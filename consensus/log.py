@@ -8,21 +8,15 @@ Invariants: `applied <= min(commit, saved)`, `commit <= last` and `saved <= last
 below `commit_index` are never truncated, and all blocks above it are in memory.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
+from collections.abc import Sequence
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
-from bitnexus.consensus.block import tip_after
+from bitnexus.consensus.block import Block, Tip, tip_after
 from bitnexus.consensus.membership.changes import is_internal_block
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.transaction import TOKEN_MARK
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.block import Block, Tip
 
 WINDOW_BLOCKS: Final = 256
 """The number of committed blocks kept in memory for followers that are slightly behind."""

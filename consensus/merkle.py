@@ -5,10 +5,9 @@ without a sibling is promoted unchanged to the next level. Duplicating it would 
 lists share a root (CVE-2012-2459).
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from hashlib import sha256
-from typing import TYPE_CHECKING, ClassVar, Self
+from typing import ClassVar, Self
 
 import msgspec
 
@@ -21,9 +20,6 @@ from bitnexus.consensus.hashing import (
     root_in_python,
     root_of,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 EMPTY_ROOT = sha256(b"").digest()
 """The root of a tree without leaves (RFC 6962 section 2.1)."""

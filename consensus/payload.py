@@ -6,20 +6,15 @@ deep. This module handles Python values and untrusted encoded bytes. The JSON of
 decoded in `node.api.decoding.transaction_decoder`.
 """
 
-from __future__ import annotations
-
 import math
 import re
+from collections.abc import Iterable
 from decimal import Decimal
 from operator import is_not
-from typing import TYPE_CHECKING, TypeAlias
 
 import msgspec
 
 from bitnexus.consensus.errors import PicklableError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 MAX_PAYLOAD_DEPTH = 32
 _MIN_INTEGER = -(1 << 63)
@@ -178,7 +173,7 @@ def _is_valid_json(decoded: object, *, has_suspects: bool) -> bool:
 
 
 # A path within a payload: the container's path, and the key or index in that container.
-_Place: TypeAlias = "tuple[_Place, object] | None"
+type _Place = tuple[_Place, object] | None
 
 
 def _find_error(payload: object) -> InvalidTransactionError | None:

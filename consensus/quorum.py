@@ -4,14 +4,9 @@ Any two majorities of the same voters share a member (Raft paper §5.2). Every s
 core depends on this.
 """
 
-from __future__ import annotations
+from collections.abc import Collection
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from collections.abc import Collection
-
-    from bitnexus.consensus.messages import MemberId
+from bitnexus.consensus.messages import MemberId
 
 
 def majority_of(voters: int) -> int:

@@ -5,8 +5,6 @@ restart cannot confirm a newer read. The leader confirms reads in `consensus.lea
 `node.member.reads` responds to the clients.
 """
 
-from __future__ import annotations
-
 
 class ForwardedReads:
     """The reads that await the leader's reply, identified by the caller's increasing tokens."""

@@ -5,17 +5,14 @@ Terms, votes and acknowledgements must be "updated on stable storage before resp
 the caller may send every message in a `Ready` immediately.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum, unique
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
-if TYPE_CHECKING:
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.messages import MemberId, RaftMessage
+from bitnexus.consensus.block import Block
+from bitnexus.consensus.messages import MemberId, RaftMessage
 
 NEVER_US: Final = 1 << 62
 """The deadline of an event that is not scheduled."""

@@ -6,16 +6,9 @@ the longest, so the followers also withhold their votes from it until that index
 only a minority rejects a block, the cluster continues without that minority.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
-from bitnexus.consensus.messages import MAX_DETAIL_LENGTH, BlockRejection
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.append_entries import RejectedBlock
-    from bitnexus.consensus.log import Log
-    from bitnexus.consensus.messages import MemberId
+from bitnexus.consensus.append_entries import RejectedBlock
+from bitnexus.consensus.log import Log
+from bitnexus.consensus.messages import MAX_DETAIL_LENGTH, BlockRejection, MemberId
 
 
 class Rejections:

@@ -6,18 +6,19 @@ figure 2), and dropped if the term has changed by then. `SendAfterSave` also dec
 next. At most one save is in flight.
 """
 
-from __future__ import annotations
+from typing import Final
 
-from typing import TYPE_CHECKING, Final
-
+from bitnexus.consensus.log import Log
 from bitnexus.consensus.membership.changes import may_use_reserve
-from bitnexus.consensus.messages import AppendReply, HeartbeatReply, PreVoteReply, PreVoteRequest
-from bitnexus.consensus.ready import NEVER_US, HardState, Save
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.log import Log
-    from bitnexus.consensus.messages import MemberId, RaftMessage
-    from bitnexus.consensus.ready import Outgoing
+from bitnexus.consensus.messages import (
+    AppendReply,
+    HeartbeatReply,
+    MemberId,
+    PreVoteReply,
+    PreVoteRequest,
+    RaftMessage,
+)
+from bitnexus.consensus.ready import NEVER_US, HardState, Outgoing, Save
 
 NO_PAUSE: Final = 0
 REFUSED_PAUSE_US: Final = 1_000_000

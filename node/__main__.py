@@ -1,7 +1,5 @@
 """`python -m bitnexus.node --data-dir DIR`: like `bitnexus node run`, without importing typer."""
 
-from __future__ import annotations
-
 import argparse
 import atexit
 import gc

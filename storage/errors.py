@@ -4,14 +4,10 @@ Each message is one line and names the directory or the block. A programming err
 a truncation of committed blocks) raises AssertionError instead and must not be caught.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, NamedTuple
+from pathlib import Path
+from typing import NamedTuple
 
 from bitnexus.consensus.errors import PicklableError
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 class StorageError(PicklableError):

@@ -5,15 +5,11 @@ directory. A missing permission or a failing disk would then hide a saved alarm,
 store, and the caller would continue without it. These functions raise the OSError instead.
 """
 
-from __future__ import annotations
-
 import errno
 import stat
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from pathlib import Path
+from pathlib import Path
+from typing import Final
 
 _ABSENT: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ELOOP})
 """The errors that prove that a path names no file."""

@@ -4,8 +4,6 @@ The default hypothesis profile tries the same examples in every run, so that fai
 reproducible. `pytest --hypothesis-profile=explore` searches for new examples.
 """
 
-from __future__ import annotations
-
 import gc
 import signal
 import sys

@@ -4,26 +4,19 @@ One server serves a whole run of pytest, and `database` gives each test a databa
 checkpoints.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import AsyncIterator, Iterator, Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING
 
 import psycopg
 import pytest
 import pytest_asyncio
 
 from bitnexus.cluster.local.postgres import EmbeddedPostgres
-from bitnexus.consensus.block import encode_transaction
+from bitnexus.consensus.block import Block, encode_transaction
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
 from tests.storage.builders import Author, make_genesis
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator, Sequence
-
-    from bitnexus.consensus.block import Block
 
 
 class Chain:

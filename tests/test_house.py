@@ -4,14 +4,12 @@ Each rule is also tested with a planted violation. The dependency checks need th
 `./tools/dev test` creates.
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import re
 import sys
 import tomllib
+from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING
 
 import pytest
 from packaging.requirements import Requirement
@@ -20,9 +18,6 @@ from packaging.utils import canonicalize_name
 from bitnexus.node import VERSION
 from tests import house_rules
 from tests.house_rules import ROOT, Source, files_under, ignored
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 TOP_LEVEL = frozenset(
     ".ci .git .gitattributes .github .gitignore ARCHITECTURE.md CHANGELOG.md CONTRIBUTING.md "
@@ -232,7 +227,7 @@ PLANTED = [
     ("cluster/cli/audits/a.py", "from ..start import up", "may not import cluster.cli.start"),
     ("consensus/a.py", "import time", "consensus/ may not import time"),
     ("consensus/a.py", "from os import path", "consensus/ may not import os"),
-    ("consensus/a.py", "if TYPE_CHECKING:\n    import asyncio", "may not import asyncio"),
+    ("consensus/a.py", "lazy import asyncio", "may not import asyncio"),
     ("consensus/a.py", "import random\nx = random.random()", "unseeded randomness: random.random"),
     ("consensus/a.py", "def f(random):\n    return random.getrandbits(9)", None),
     ("consensus/a.py", "from random import choice", "unseeded randomness: random.choice"),
@@ -291,9 +286,9 @@ def test_a_missing_docstring_is_seen() -> None:
     assert house_rules.opening_docstring(Source("node/__init__.py", "")) != []
 
 
-@pytest.mark.parametrize("guard", ["", "if TYPE_CHECKING:\n    "], ids=["run time", "type only"])
+@pytest.mark.parametrize("guard", ["", "lazy "], ids=["eager", "lazy"])
 def test_a_planted_circle_is_seen(guard: str) -> None:
-    """The whole cycle is reported, even if an import for the type checker closes it."""
+    """The whole cycle is reported, even if a lazy import closes it."""
     first = Source("node/a.py", "from bitnexus.node import b")
     assert [] == house_rules.import_circles([first, Source("node/b.py", "import bitnexus.node")])
 

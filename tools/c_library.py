@@ -4,8 +4,6 @@ The tests run in a temporary virtual environment with a copy of the package. Eve
 start therefore uses the variant, and concurrent suites keep the checkout's library.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ The C libraries use no Python header, so one wheel per processor serves every Py
 The wheels are built from the source archive, which proves it complete.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -4,8 +4,6 @@ It needs `uv` on PATH, to resolve for all platforms at once. A lock file contain
 markers and hashes but no index URL, so it works with any package index.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -6,8 +6,6 @@ this check installs the last commit.
 Usage: `python -m tools.lowest_versions`.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -6,8 +6,6 @@ downloads, so it needs no address of the repository. A broken link fails the bui
 The build fetches Mermaid with npm and copies it into the site, where it draws the diagrams.
 """
 
-from __future__ import annotations
-
 import hashlib
 import html
 import json

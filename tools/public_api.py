@@ -1,10 +1,10 @@
 """Inspects the commands, signatures and alarm codes that the manual describes."""
 
-from __future__ import annotations
-
 import inspect
+from annotationlib import Format, ForwardRef, get_annotations
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import typer.main
 
@@ -13,9 +13,6 @@ from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.node.client.calls.arguments import SearchFilters
 from bitnexus.node.protocol.input.operations import Details
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 GUIDES: Final = ("concepts", "develop", "books", "operate")
@@ -37,10 +34,16 @@ def all_commands() -> Iterator[tuple[tuple[str, ...], Any]]:
 
 
 def public_parameters(function: Callable[..., object]) -> Iterator[inspect.Parameter]:
-    """Yield the parameters except `self`, with the keys of a typed `**kwargs` as keywords."""
-    for parameter in inspect.signature(function).parameters.values():
+    """Yield the parameters except `self`, with the keys of a typed `**kwargs` as keywords.
+
+    Each annotation is its source text. That of such a key is a `ForwardRef` with the key's module.
+    """
+    for parameter in inspect.signature(
+        function, annotation_format=Format.STRING
+    ).parameters.values():
         if unpacked := _UNPACKED.get(parameter.annotation):
-            for key, hint in unpacked.__annotations__.items():
+            for key, text in get_annotations(unpacked, format=Format.STRING).items():
+                hint = ForwardRef(text, module=unpacked.__module__)
                 yield inspect.Parameter(key, parameter.KEYWORD_ONLY, default=None, annotation=hint)
         elif parameter.name != "self":
             yield parameter.replace(default=_default(parameter))

@@ -1,12 +1,11 @@
 """Describes the public Python API in Markdown, from its signatures and docstrings."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re
-import sys
+from annotationlib import Format, ForwardRef
 from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import is_dataclass
 from enum import Enum
 from functools import cache
@@ -14,11 +13,10 @@ from importlib import import_module
 from itertools import pairwise
 from types import FunctionType, UnionType
 from typing import (
-    TYPE_CHECKING,
     Annotated,
     Any,
     Final,
-    ForwardRef,
+    TypeAliasType,
     Union,
     get_args,
     get_origin,
@@ -27,9 +25,6 @@ from typing import (
 
 import bitnexus.testing
 from tools.public_api import public_parameters
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator, Mapping
 
 _WIDTH: Final = 88
 _COMMON: Final = 4
@@ -209,17 +204,13 @@ def _is_listed(kind: type, name: str) -> bool:
 
 def _fields(kind: type) -> Iterator[tuple[str, str, str]]:
     """Yield the name, the type and the description of each annotated attribute."""
-    names = vars(sys.modules[kind.__module__])
+    hints = get_type_hints(kind, include_extras=True)
     for one, following in pairwise([*_classes(kind.__module__)[kind.__name__].body, None]):
         if isinstance(one, ast.AnnAssign):
             name = ast.unparse(one.target)
             text = ast.literal_eval(following.value) if isinstance(following, ast.Expr) else ""
-            annotation, notes = ast.unparse(one.annotation), [_doc(text)]
-            holder = type("Holder", (), {"__annotations__": {name: annotation}})
-            try:
-                shown = _type(get_type_hints(holder, names, include_extras=True)[name], notes)
-            except NameError:  # the module imports the type only for type checkers
-                shown = _expand(annotation, kind.__module__)
+            notes = [_doc(text)]
+            shown = _type(hints[name], notes)
             if is_dataclass(kind) and isinstance(one.value, ast.Constant):
                 shown += f" = {ast.unparse(one.value)}"
             yield name, shown, " ".join(max(notes, key=bool).split())
@@ -227,6 +218,10 @@ def _fields(kind: type) -> Iterator[tuple[str, str, str]]:
 
 def _type(hint: Any, notes: list[str]) -> str:  # noqa: ANN401 - any annotation
     """Format a type without its aliases and constraints, and add its descriptions to `notes`."""
+    if isinstance(hint, TypeAliasType):
+        return _type(hint.__value__, notes)
+    if isinstance(hint, list):  # the parameters of a Callable
+        return f"[{', '.join(_type(parameter, []) for parameter in hint)}]"
     origin, parts = get_origin(hint), get_args(hint)
     if origin is Annotated:
         notes += [getattr(one, "description", None) or "" for one in reversed(parts[1:])]
@@ -251,7 +246,8 @@ def _tree(module: str) -> ast.Module:
 
 def _call(name: str, function: Any) -> str:  # noqa: ANN401 - a function or a method
     prefix = "await " if inspect.iscoroutinefunction(function) else ""
-    returned = _expand(inspect.signature(function).return_annotation, _module_of(function))
+    signature = inspect.signature(function, annotation_format=Format.STRING)
+    returned = _expand(signature.return_annotation, _module_of(function))
     return _signature(prefix + name, function, f" -> {returned}", _common_arguments())
 
 
@@ -309,10 +305,7 @@ def _module_of(function: Any) -> str:  # noqa: ANN401 - as in `_call`
 
 
 def _expand(annotation: str, module: str) -> str:
-    """Replace the private type aliases of an annotation in `module` with their definitions.
-
-    This reads the source, because most modules import their aliases only for type checkers.
-    """
+    """Replace the private type aliases of an annotation in `module` with their definitions."""
 
     def definition(name: re.Match[str]) -> str:
         return name[0] if name[0] in dir(bitnexus) else _definition(name[0], module)
@@ -323,22 +316,16 @@ def _expand(annotation: str, module: str) -> str:
 @cache
 def _definition(name: str, module: str) -> str:
     """Return the expanded value of a type alias, or `name` if it is not an alias."""
-    for statement in _statements(_tree(module).body):
+    for statement in _tree(module).body:
         match statement:
-            case ast.Assign([ast.Name(target)], value) | ast.AnnAssign(ast.Name(target), _, value):
-                if target == name and value is not None and not isinstance(value, ast.Call):
+            case ast.Assign([ast.Name(target)], value) | ast.TypeAlias(ast.Name(target), _, value):
+                if target == name and not isinstance(value, ast.Call):
                     return _expand(ast.unparse(value), module)
             case ast.ImportFrom(str(source), imported) if source.startswith("bitnexus"):
                 for alias in imported:
                     if name == (alias.asname or alias.name):
                         return _definition(alias.name, source)
     return name
-
-
-def _statements(body: list[ast.stmt]) -> Iterator[ast.stmt]:
-    """Yield a module's statements, including the statements under `if TYPE_CHECKING`."""
-    for statement in body:
-        yield from statement.body if isinstance(statement, ast.If) else [statement]
 
 
 def _doc(text: str | None) -> str:

@@ -3,13 +3,12 @@
 Run `./tools/dev run python -m tools.reference` after you change a help text or a description.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, get_args
+from typing import Any, Final, NamedTuple, get_args
 
 from bitnexus import DeclineReason
 from bitnexus.cluster.cli.app import COMMANDS
@@ -19,10 +18,7 @@ from bitnexus.node.api.routes import ROUTES
 from tools import python_reference, typescript_types
 from tools.public_api import ROOT, all_commands
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
-
-Json: TypeAlias = dict[str, Any]
+type Json = dict[str, Any]
 
 DIRECTORY: Final = ROOT / "docs" / "reference"
 COMMAND: Final = "./tools/dev run python -m tools.reference"

@@ -10,21 +10,17 @@ The same seed produces the same bytes on every machine, because only `Random.ran
 more than one integer. A longer run starts with the lines of a shorter run.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys
 import uuid
 from bisect import bisect_right
+from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from itertools import accumulate
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+from typing import Any, Final
 
 MIN_PAYLOAD_BYTES: Final = 50
 MAX_PAYLOAD_BYTES: Final = 4_096
@@ -65,7 +61,6 @@ MEMOS: Final = (
 )
 GOODS: Final = ("paper, A4", "toner", "café crème", "Schrauben M6×40", "電池", "ручка", "चाय", "🥐")
 
-Item = TypeVar("Item")
 _SHARES: Final = list(accumulate(1_000_000_000 // rank for rank in range(1, ACCOUNTS + 1)))
 
 
@@ -79,7 +74,7 @@ class Draw:
     def below(self, limit: int) -> int:
         return int(self._random.random() * limit)
 
-    def one(self, items: Sequence[Item]) -> Item:
+    def one[Item](self, items: Sequence[Item]) -> Item:
         return items[self.below(len(items))]
 
     def account(self) -> str:

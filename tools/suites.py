@@ -3,8 +3,6 @@
 `tests/conftest.py` gives each test the marker of its suite, so every test is in exactly one suite.
 """
 
-from __future__ import annotations
-
 from pathlib import Path, PurePosixPath
 from typing import Final
 

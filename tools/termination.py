@@ -4,8 +4,6 @@ Ctrl-C reaches the whole foreground process group, but `kill` and a CI runner's 
 only the top process. Its suites would then keep running, with their nodes and databases.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import select

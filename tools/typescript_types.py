@@ -4,18 +4,16 @@ The client checks each request against the rules at run time, because JavaScript
 of the type `any` bypass the compiler. `tools/reference.py` writes the result.
 """
 
-from __future__ import annotations
-
 import json
 import re
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from bitnexus.node.api.openapi import EXTENSIBLE_ENUM, make_document
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.api.webhook_shapes import WEBHOOKS
 from tools.public_api import ROOT
 
-Json: TypeAlias = dict[str, Any]
+type Json = dict[str, Any]
 
 PATH: Final = ROOT / "tools" / "client" / "typescript" / "src" / "generated.ts"
 

@@ -4,28 +4,21 @@ Every account has a floor, which is checked but too low to reach. A request has 
 assigns one. A load fails unless every transfer is accepted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
+from collections.abc import Iterator
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from urllib.parse import urlsplit
 
 import uvloop
+lazy import numpy as np
+lazy from numpy.typing import NDArray
 
 from bitnexus.cluster.bench.connection import make_post, split_response
 from bitnexus.cluster.bench.figures import BenchError
-from bitnexus.cluster.bench.stage import BATCH
+from bitnexus.cluster.bench.stage import BATCH, Stage
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_texts
-from bitnexus.storage.sorted_runs import lazy_numpy as np
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from numpy.typing import NDArray
-
-    from bitnexus.cluster.bench.stage import Stage
 
 ACCOUNTS_PATH: Final = "/api/v1/ledger/accounts"
 TRANSFERS_PATH: Final = "/api/v1/ledger/transfers"

@@ -3,8 +3,6 @@
 Call it from a thread. It requires responses with a Content-Length header, which nodes send.
 """
 
-from __future__ import annotations
-
 import socket
 from dataclasses import dataclass
 from typing import Final, Self

@@ -3,28 +3,21 @@
 The write is sent to a surviving node right after the kill and waits there for a new leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
+from pathlib import Path
 from statistics import median
-from typing import TYPE_CHECKING
 
 from bitnexus.cluster.bench.figures import Measure, Workload
-from bitnexus.cluster.bench.plan import LEDGER
+from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder
 from bitnexus.cluster.bench.stage import (
     SUBMIT_PATH,
+    Stage,
     options_for,
     post,
     running,
     single_body,
 )
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from bitnexus.cluster.bench.plan import Plan, Recorder
-    from bitnexus.cluster.bench.stage import Stage
 
 
 async def measure_failovers(directory: Path, plan: Plan, recorder: Recorder) -> None:

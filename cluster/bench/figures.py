@@ -5,15 +5,11 @@ Figures are comparable only within one run on one machine, so a result records t
 the commit and the library versions. Files of another format version are rejected.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Final
+from pathlib import Path
+from typing import Any, Final
 
 import msgspec
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 FORMAT: Final = 1
 

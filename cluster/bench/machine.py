@@ -1,7 +1,5 @@
 """Describes the environment of a benchmark run: machine, library versions and git commit."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import os
 import platform

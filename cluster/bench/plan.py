@@ -1,20 +1,16 @@
 """The plan of a benchmark run, and the recorder that collects its results."""
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from statistics import median
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.bench.figures import Figure, Measure, Skipped, Subject, Workload
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-
-    Trial = Mapping[Measure, float]
-    """The values measured in one round."""
+type Trial = Mapping[Measure, float]
+"""The values measured in one round."""
 
 LEDGER: Final = "bitnexus"
 

@@ -4,30 +4,28 @@ One process decides and seals each block with a member's key, as that member wou
 This is several times faster than sending the same operations to three running nodes.
 """
 
-from __future__ import annotations
-
 import subprocess
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.consensus.accounts.blocks import BlockChanges, decide_block
-from bitnexus.consensus.accounts.results import decode_account, decode_decision
+from bitnexus.consensus.accounts.results import (
+    AccountState,
+    Decision,
+    decode_account,
+    decode_decision,
+)
 from bitnexus.consensus.accounts.table import AccountTable
-from bitnexus.consensus.block import FORMAT_VERSION, Sealer, tip_after
+from bitnexus.consensus.block import FORMAT_VERSION, Block, Sealer, Tip, tip_after
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.config import CHAIN_DIRECTORY
 from bitnexus.node.index.batches import BatchReader, apply_through
 from bitnexus.node.index.stored import open_index
 from bitnexus.storage.chain.store import ChainStore
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-    from pathlib import Path
-
-    from bitnexus.consensus.accounts.results import AccountState, Decision
-    from bitnexus.consensus.block import Block, Tip
 
 _OPERATIONS_PER_SAVE: Final = 20_000
 _INDEXER: Final = (

@@ -4,23 +4,16 @@ A helper prints its result, or the address that it serves, as its first line on 
 exits when its stdin is closed. A process that has exited counts as zero CPU time and memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
 import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.bench.figures import BenchError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
-    from typing import TypeVar
-
-    Shape = TypeVar("Shape")
 
 IDLE_LOADS: Final = 4
 """Idle CPU use is measured over this many round lengths, because idle nodes wake rarely."""

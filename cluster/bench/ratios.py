@@ -3,19 +3,14 @@
 A ratio above 1 always means better, whether higher or lower values are better for the measure.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
-from bitnexus.cluster.bench.figures import Measure, Workload
+from bitnexus.cluster.bench.figures import Figure, Measure, Result, Workload
 from bitnexus.cluster.bench.plan import LEDGER
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.bench.figures import Figure, Result
 
 NOISE: Final = 0.05
 """Relative differences up to this size also occur between two runs of the same commit."""

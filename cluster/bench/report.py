@@ -1,20 +1,12 @@
 """Presents benchmark results as terminal tables and SVG charts."""
 
-from __future__ import annotations
-
 import math
-from typing import TYPE_CHECKING
+from pathlib import Path
 
-from bitnexus.cluster.bench.figures import BenchError, Workload
-from bitnexus.cluster.bench.ratios import compare, headlines, peers_of
+from bitnexus.cluster.bench.figures import BenchError, Figure, Result, Workload
+from bitnexus.cluster.bench.ratios import Comparison, compare, headlines, peers_of
 from bitnexus.cluster.drawing import WIDTH, Axis, Bar, Chart
 from bitnexus.cluster.output import print_fields, print_line, print_table
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from bitnexus.cluster.bench.figures import Figure, Result
-    from bitnexus.cluster.bench.ratios import Comparison
 
 _SMALL, _LARGE = 10, 1_000
 _LABELS, _VALUES = 420, 90

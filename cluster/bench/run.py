@@ -3,34 +3,26 @@
 A workload that fails is recorded as skipped, and the run continues.
 """
 
-from __future__ import annotations
-
 import tempfile
+from collections.abc import Awaitable, Callable
+from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.bench.failover import measure_failovers
-from bitnexus.cluster.bench.figures import BenchError, Result, Subject, Workload
+from bitnexus.cluster.bench.figures import BenchError, Machine, Result, Subject, Workload
 from bitnexus.cluster.bench.loads import LOADS, measure_loads
 from bitnexus.cluster.bench.machine import describe_commit, describe_machine, describe_versions
-from bitnexus.cluster.bench.plan import LEDGER, Recorder
+from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder
 from bitnexus.cluster.bench.secure_loads import SECURE_LOADS, SPREAD_HOSTS, measure_secure_loads
 from bitnexus.cluster.bench.stage import options_for, running
-from bitnexus.cluster.bench.wrk import find_wrk
+from bitnexus.cluster.bench.wrk import Wrk, find_wrk
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.node import VERSION
 from bitnexus.node.client.errors import LedgerClientError
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-    from collections.abc import Set as AbstractSet
-
-    from bitnexus.cluster.bench.figures import Machine
-    from bitnexus.cluster.bench.plan import Plan
-    from bitnexus.cluster.bench.wrk import Wrk
 
 _ON_THREE_NODES: Final = (
     *({load} for load in LOADS),

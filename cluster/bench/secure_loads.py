@@ -1,34 +1,28 @@
 """Measures payments and reads in the recommended setup: text ids, a scoped token and TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from operator import sub
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from urllib.parse import urlsplit
 
 from bitnexus.cluster.bench import payments
 from bitnexus.cluster.bench.figures import Measure, Workload
 from bitnexus.cluster.bench.payments import Application
+from bitnexus.cluster.bench.plan import Plan, Recorder, Trial
 from bitnexus.cluster.bench.processes import cpu_s
-from bitnexus.cluster.bench.stage import BATCH
+from bitnexus.cluster.bench.stage import BATCH, Stage
 from bitnexus.cluster.new.authority import Authority
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import NODE_FILE
 from bitnexus.node.index.date_handle import MIN_CHAIN_BYTES
 from bitnexus.node.keys.access import add_client
 from bitnexus.node.protocol.rights import Right
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping, Sequence
-
-    from bitnexus.cluster.bench.plan import Plan, Recorder, Trial
-    from bitnexus.cluster.bench.stage import Stage
 
 MIXES: Final = {
     Workload.PAYMENTS: Application(processes=1, tasks=64),

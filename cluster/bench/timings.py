@@ -3,21 +3,17 @@
 Percentiles use the nearest-rank method, without interpolation.
 """
 
-from __future__ import annotations
-
 import gc
 import math
 import os
 import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Self
+from random import Random
+from typing import Self
 
 from bitnexus.cluster.bench.figures import Measure
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
-    from random import Random
 
 
 def percentile(ascending: Sequence[float], fraction: float) -> float:

@@ -1,18 +1,14 @@
 """Runs the closed-loop HTTP load generator `wrk` and parses its output."""
 
-from __future__ import annotations
-
 import re
 import shutil
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
 
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.processes import find_in, output_of
 from bitnexus.cluster.bench.timings import Timings
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from pathlib import Path
 
 MISSING: Final = "wrk is not installed: on Debian, run `apt-get install wrk`"
 _MILLIS: Final = {"us": 0.001, "ms": 1.0, "s": 1_000.0, "m": 60_000.0}

@@ -1,7 +1,5 @@
 """Detects a booking date that is probably a typing error. The explorer has the same limits."""
 
-from __future__ import annotations
-
 import datetime as dt
 from typing import Final
 

@@ -5,17 +5,17 @@ disks is what a restart would find. A joined cluster keeps running and may have 
 each node's chain is read over HTTP instead, up to the highest block known to be committed.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing, closing, suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final
 from uuid import UUID
 
 import psycopg
 
 from bitnexus.cluster.chaos.clients.caller import Caller
 from bitnexus.cluster.chaos.clients.evidence import StreamSegment, content_of, raw_of
+from bitnexus.cluster.chaos.fault_context import FaultContext
 from bitnexus.cluster.chaos.history import (
     ChainBlock,
     ChainHashes,
@@ -25,27 +25,21 @@ from bitnexus.cluster.chaos.history import (
     Postgres,
     digest,
 )
+from bitnexus.cluster.chaos.journal import Journal
 from bitnexus.cluster.chaos.workloads.workloads import transfer_of
 from bitnexus.cluster.errors import ClusterError, ExitCode
 from bitnexus.consensus.accounts.results import count_plain, decisions_in
-from bitnexus.consensus.block import RESERVED_KINDS
+from bitnexus.consensus.block import RESERVED_KINDS, Block
 from bitnexus.node.api.messages.serializers import block_detail, block_item
 from bitnexus.node.client.errors import LedgerClientError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import CHAIN_DIRECTORY
+from bitnexus.node.protocol.shapes import BlockDetail, BlockSummary
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import StorageError, StoreMissingError
 from bitnexus.storage.postgres.checkpoint import CheckpointClusterError, CheckpointStore
 from bitnexus.storage.postgres.compare import SavedBlocks, compare
 from bitnexus.storage.postgres.schema import CheckpointError
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Iterator, Sequence
-
-    from bitnexus.cluster.chaos.fault_context import FaultContext
-    from bitnexus.cluster.chaos.journal import Journal
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.protocol.shapes import BlockDetail, BlockSummary
 
 PROVER: Final = 900_000
 """The client number under which proofs are requested at the end of a run."""
@@ -55,7 +49,6 @@ _LAST_BLOCKS: Final = 20
 _PIECE_S: Final = 2.0
 _PAUSE_S: Final = 0.1
 _LINE_HASHES: Final = 1_000
-_BlockT = TypeVar("_BlockT", bound="BlockSummary")
 
 _EXTERNAL_TRANSACTION: Final = ChainTransaction("", "", "")
 
@@ -259,9 +252,9 @@ async def dump_served(context: FaultContext, *, timeout_s: float) -> dict[str, s
     return missing
 
 
-async def _until(
-    last: int, blocks: AsyncGenerator[_BlockT], timeout_s: float
-) -> AsyncGenerator[_BlockT]:
+async def _until[BlockT: BlockSummary](
+    last: int, blocks: AsyncGenerator[BlockT], timeout_s: float
+) -> AsyncGenerator[BlockT]:
     """Yield blocks up to index `last`. Raise TimeoutError if one takes longer than `timeout_s`.
 
     The total time is unlimited, because other clients may have written many large blocks.

@@ -5,19 +5,15 @@ docs/reference/spec/chaos-history.md documents every field. Times are microsecon
 monotonic clock since the start of the run.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterator
 from enum import StrEnum, unique
 from hashlib import sha256
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, Self
+from pathlib import Path
+from typing import Annotated, Any, Final, Literal, Self
 
 import msgspec
 
 from bitnexus.node.system.files.text import TextFileError, utf8_lines
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 FORMAT: Final = "bitnexus-history/1"
 CLIENTS: Final = "clients"
@@ -359,7 +355,7 @@ class Postgres(Line, tag="postgres", frozen=True, kw_only=True, gc=False):
     """The first row that differs from the chain."""
 
 
-ViewTable = Literal[
+type ViewTable = Literal[
     "records",
     "transfers",
     "entries",

@@ -1,15 +1,18 @@
 """The shared recorder of a run: its history, its clock and its progress counters."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter, deque
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.cluster.chaos.history import Operation, Outcome, View, Write, highest_index
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.chaos.history import AnyLine, HistoryWriter
+from bitnexus.cluster.chaos.history import (
+    AnyLine,
+    HistoryWriter,
+    Operation,
+    Outcome,
+    View,
+    Write,
+    highest_index,
+)
 
 _KEPT_NEWS: Final = 8
 _KEPT_IDS: Final = 100

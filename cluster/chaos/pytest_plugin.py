@@ -14,26 +14,35 @@ their chains. A violation fails the test. pytest loads this plugin through its e
 project, so the ledger and the harness are imported only when a test uses a fixture.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import shutil
 import sys
 import warnings
-from importlib.machinery import PathFinder
+from collections.abc import Generator, Iterator, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from types import LazyImportType
+from typing import Any
 
 import pytest
+lazy from msgspec.structs import replace
 
-if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator, Sequence
-    from importlib.machinery import ModuleSpec
-
-    from bitnexus.cluster.chaos.checks.judge import Verdict
-    from bitnexus.cluster.chaos.testbed import ClusterHistory, ClusterNemesis, LedgerCluster
-    from bitnexus.node.testing.ledger import AsyncMemoryLedger, MemoryLedger
+from bitnexus.node.client.environment import CLUSTER_ID_VARIABLE, INCARNATION_VARIABLE
+lazy from bitnexus.cluster.chaos.checks.judge import Verdict
+lazy from bitnexus.cluster.chaos.history import FaultRecord, HistoryReader
+lazy from bitnexus.cluster.chaos.reports.report import write_report
+lazy from bitnexus.cluster.chaos.reports.timeline import gather
+lazy from bitnexus.cluster.chaos.reports.words import print_verdict, sentence
+lazy from bitnexus.cluster.chaos.scenario import convert
+lazy from bitnexus.cluster.chaos.testbed import (
+    ClusterHistory,
+    ClusterNemesis,
+    LedgerCluster,
+    MarkerOptions,
+    SessionOptions,
+)
+lazy from bitnexus.node.testing.ledger import AsyncMemoryLedger, MemoryLedger
 
 CLUSTER: pytest.StashKey[LedgerCluster] = pytest.StashKey()
 """Set only by this plugin's fixture, because an application may define its own `ledger_cluster`."""
@@ -41,6 +50,11 @@ FAILURE: pytest.StashKey[str] = pytest.StashKey()
 """The first line of the error, if a fault test has failed."""
 MARKER = "ledger(nodes, postgres, seed, settings): configure the cluster for this test"
 REPORT_FILE = "report.html"
+
+
+def __dir__() -> list[str]:
+    """Hide the lazy imports, because pytest reads every attribute of a plugin."""
+    return [name for name, value in globals().items() if not isinstance(value, LazyImportType)]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -78,9 +92,8 @@ def pytest_configure(config: pytest.Config) -> None:
 def memory_ledger() -> Iterator[MemoryLedger]:
     """Create an empty in-memory ledger for this test, with the methods of `Ledger`."""
     with _without_rewriting():
-        from bitnexus.node.testing.ledger import MemoryLedger
-
-    with MemoryLedger() as ledger:
+        ledger = MemoryLedger()
+    with ledger:
         yield ledger
 
 
@@ -91,9 +104,7 @@ def async_memory_ledger() -> AsyncMemoryLedger:
     It binds to the event loop of its first call and needs no closing, so any asyncio plugin works.
     """
     with _without_rewriting():
-        from bitnexus.node.testing.ledger import AsyncMemoryLedger
-
-    return AsyncMemoryLedger()
+        return AsyncMemoryLedger()
 
 
 @pytest.fixture
@@ -101,10 +112,6 @@ def ledger_cluster(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[LedgerCluster]:
     """Start a cluster of real node processes for this test, and unset the ids of other clusters."""
-    from bitnexus.cluster.chaos.scenario import convert
-    from bitnexus.cluster.chaos.testbed import LedgerCluster, MarkerOptions, SessionOptions
-    from bitnexus.node.client.environment import CLUSTER_ID_VARIABLE, INCARNATION_VARIABLE
-
     for name in (CLUSTER_ID_VARIABLE, INCARNATION_VARIABLE):
         monkeypatch.delenv(name, raising=False)
     wanted = {
@@ -199,8 +206,6 @@ def _check(item: pytest.Item, cluster: LedgerCluster) -> None:
     if verdict.broken:
         output = io.StringIO()
         with contextlib.redirect_stdout(output):
-            from bitnexus.cluster.chaos.reports.words import print_verdict
-
             print_verdict(verdict)
         pytest.fail(f"{verdict.sentence}\n{output.getvalue()}", pytrace=False)
     if missed := cluster.missed_faults():
@@ -209,11 +214,6 @@ def _check(item: pytest.Item, cluster: LedgerCluster) -> None:
 
 def _report_failure(item: pytest.Item, cluster: LedgerCluster) -> None:
     """Save the evidence of a failed test, and add its faults and the paths to pytest's output."""
-    from msgspec.structs import replace
-
-    from bitnexus.cluster.chaos.history import FaultRecord, HistoryReader
-    from bitnexus.cluster.chaos.reports.words import sentence
-
     verdict = cluster.judge()
     note = f"the test failed with {item.stash[FAILURE]}"
     directory = _keep(item, cluster, replace(verdict, notes=(note, *verdict.notes)))
@@ -230,10 +230,6 @@ def _report_failure(item: pytest.Item, cluster: LedgerCluster) -> None:
 
 def _keep(item: pytest.Item, cluster: LedgerCluster, verdict: Verdict) -> Path:
     """Save the history and the report, by default next to the nodes. Return their directory."""
-    from bitnexus.cluster.chaos.history import HistoryReader
-    from bitnexus.cluster.chaos.reports.report import write_report
-    from bitnexus.cluster.chaos.reports.timeline import gather
-
     directory = cluster.options.out
     if (keep := item.config.getoption("--ledger-keep")) is not None:
         directory = Path(keep).absolute() / _file_name(item.nodeid)

@@ -3,30 +3,37 @@
 `bank_decoding` reads the decisions, and `bank_invariants` checks their results without the model.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
+from collections.abc import Sequence
 from dataclasses import asdict
 from decimal import Decimal, localcontext
 from fractions import Fraction
 from hashlib import sha256
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from nacl.exceptions import BadSignatureError
 from nacl.signing import VerifyKey
 
-from bitnexus.cluster.checker.bank_decoding import ACCEPTED, Status, group_digest
+from bitnexus.cluster.checker.bank_decoding import ACCEPTED, Recorded, Status, group_digest
 from bitnexus.cluster.checker.bank_invariants import BankRule, Invariants
-from bitnexus.cluster.checker.bank_model import AUTHORS_FORMAT, PAYMENTS_FORMAT, Bank, Request
-from bitnexus.cluster.checker.check import CommitObservation, Write, known_indexes, shown
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.cluster.checker.bank_decoding import Recorded
-    from bitnexus.cluster.checker.bank_model import Account, Effect
-    from bitnexus.cluster.checker.check import Id, Operation, Tally
+from bitnexus.cluster.checker.bank_model import (
+    AUTHORS_FORMAT,
+    PAYMENTS_FORMAT,
+    Account,
+    Bank,
+    Effect,
+    Request,
+)
+from bitnexus.cluster.checker.check import (
+    CommitObservation,
+    Id,
+    Operation,
+    Tally,
+    Write,
+    known_indexes,
+    shown,
+)
 
 _SIGNED_TAG: Final = b"bitnexus-transaction/1\n"
 _SHOWN_DIGITS: Final = 60

@@ -1,20 +1,14 @@
 """Decodes decisions as in docs/reference/spec/formats.md, without using any of the node's code."""
 
-from __future__ import annotations
-
 import re
+from collections.abc import Callable, Sequence
 from fractions import Fraction
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec import Raw, msgpack
 
-from bitnexus.cluster.checker.bank_model import NO_LOCK, Account, Draw, Request
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.cluster.checker.bank_model import Changes, Id, Lock
+from bitnexus.cluster.checker.bank_model import NO_LOCK, Account, Changes, Draw, Id, Lock, Request
 
 ACCEPTED: Final = "accepted"
 _SALT_BYTES: Final = 16

@@ -4,21 +4,13 @@ These checks do not use the model's rules, so they detect a mistake that the nod
 share.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
+from collections.abc import Callable
 from enum import StrEnum, unique
 from fractions import Fraction
-from typing import TYPE_CHECKING
 
-from bitnexus.cluster.checker.bank_decoding import ACCEPTED
-from bitnexus.cluster.checker.bank_model import ZERO, Account
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.cluster.checker.bank_decoding import Recorded
-    from bitnexus.cluster.checker.bank_model import Id, Request
+from bitnexus.cluster.checker.bank_decoding import ACCEPTED, Recorded
+from bitnexus.cluster.checker.bank_model import ZERO, Account, Id, Request
 
 
 @unique

@@ -5,15 +5,11 @@ request can break several rules at once, and the specification does not rank the
 therefore returns every reason that applies, and a node may report any one of them.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from fractions import Fraction
-from typing import TYPE_CHECKING, Final, NamedTuple
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
 
 ZERO: Final = Fraction(0)
 UNITS_LIMIT: Final = 10**38
@@ -23,11 +19,11 @@ AUTHORS_FORMAT: Final = 4
 MAX_STATES: Final = 1_000
 SECOND_US: Final = 1_000_000
 
-Id = bytes | str
-Posting = tuple[str, Fraction, str]
-Changes = dict[str, Fraction]
+type Id = bytes | str
+type Posting = tuple[str, Fraction, str]
+type Changes = dict[str, Fraction]
 """A nonzero amount per account. A negative amount is a debit."""
-Lock = tuple[int, frozenset[bytes]]
+type Lock = tuple[int, frozenset[bytes]]
 """An account's threshold and keys."""
 NO_LOCK: Final[Lock] = 0, frozenset()
 

@@ -10,27 +10,23 @@ The structs opt out of garbage collection because there are millions of them. Id
 be bytes or text, because they are only compared.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import Counter
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum, unique
 from itertools import accumulate
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
-
-if TYPE_CHECKING:
-    from collections.abc import Container, Iterable, Iterator, Sequence
 
 NEVER_US: Final = 1 << 62
 """The completion time of an operation that never received a response."""
 MAX_KEPT: Final = 20
 """The number of violations per rule that are kept. Further violations are only counted."""
 
-Id: TypeAlias = bytes | str
+type Id = bytes | str
 
 
 @unique

@@ -4,17 +4,13 @@ A decline does not record the values that can change, such as a remainder or a c
 read with the user's token, so the message reveals nothing outside the token's scope.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from decimal import Decimal
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from bitnexus.cluster.cli.node_options import ClientOptions
 from bitnexus.cluster.errors import CommandError
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.cli.node_options import ClientOptions
-    from bitnexus.node.protocol.account_types import Account, DeclinedError, Transfer
+from bitnexus.node.protocol.account_types import Account, DeclinedError, Transfer
 
 _REASONS_IN_ORIGINAL: Final = frozenset({"exceeds_hold", "exceeds_transfer", "not_held"})
 _ACCOUNT_FIELDS: Final = {

@@ -4,16 +4,16 @@ JSON Lines from a pipe are recorded as they arrive. Any other piped input is fir
 temporary file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil
 import stat
 import sys
+from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, BinaryIO, Final
+from pathlib import Path
+from typing import BinaryIO, Final
 
 from bitnexus.cluster.bookkeeping.imports.entries import (
     BATCH_TRANSACTIONS,
@@ -26,10 +26,6 @@ from bitnexus.cluster.bookkeeping.imports.json_texts import are_lines
 from bitnexus.cluster.files import naming, open_scratch_file
 from bitnexus.node.protocol.batch_limits import MAX_BODY_BYTES
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
-    from pathlib import Path
 
 STANDARD_INPUT: Final = "-"
 _READ_BYTES: Final = 1 << 20

@@ -1,7 +1,5 @@
 """The options of the commands that read a file, such as `submit --file` and `import`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path

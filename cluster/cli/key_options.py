@@ -1,7 +1,5 @@
 """Reads the public key that an option specifies, either directly or as the name of a file."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

@@ -1,10 +1,9 @@
 """Parses, looks up and formats the values that the commands of several panels share."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from uuid import UUID
+lazy import asyncio
 
 import msgspec
 
@@ -13,16 +12,14 @@ from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
 from bitnexus.cluster.output import print_result
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError, encode_payload
 from bitnexus.node.client.errors import NotFoundError
-from bitnexus.node.protocol.input.identifiers import id_to_uuid, warn_if_ambiguous
+from bitnexus.node.protocol.account_types import Transfer
+from bitnexus.node.protocol.input.identifiers import IdSource, id_to_uuid, warn_if_ambiguous
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
-
-if TYPE_CHECKING:
-    from bitnexus.node.client.calls.arguments import Consistency
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Transfer
-    from bitnexus.node.protocol.input.identifiers import IdSource
-    from bitnexus.node.protocol.shapes import HistoryItem, Receipt
-
+lazy from bitnexus.node.api.decoding.transaction_decoder import read_submission
+lazy from bitnexus.node.client.calls.arguments import Consistency
+lazy from bitnexus.node.client.ledger import LedgerClient
+lazy from bitnexus.node.protocol.problem_kinds import ProblemError
+lazy from bitnexus.node.protocol.shapes import HistoryItem, Receipt
 
 MAX_PAGE: Final = 1_000
 
@@ -85,11 +82,6 @@ def print_receipt(receipt: Receipt, nodes: ClientOptions, source: IdSource) -> N
 
 def _read_closely(raw: bytes, option: str) -> object:
     """Parse a payload with the node's decoder, which gives precise errors but is slow to import."""
-    import asyncio
-
-    from bitnexus.node.api.decoding.transaction_decoder import read_submission
-    from bitnexus.node.protocol.problem_kinds import ProblemError
-
     try:
         value: object = msgspec.json.decode(raw)
         probe = b'{"user_id": "u", "kind": "k", "payload": ' + raw + b"}"

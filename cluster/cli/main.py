@@ -4,14 +4,13 @@ This module is separate from `app` so that Ctrl-C during the CLI's imports ends 
 without a traceback.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import signal
 
 from bitnexus.node.system.signals import default_action, end_on_sigterm
 from bitnexus.node.system.standard_streams import open_missing_streams
+lazy from bitnexus.cluster.cli.app import app
 
 _COLLECTED_OBJECTS = 50_000
 """Garbage is collected rarely, because modules and file imports create few reference cycles."""
@@ -25,8 +24,7 @@ def main() -> None:
         signal.signal(signal.SIGINT, default_action())
     gc.set_threshold(_COLLECTED_OBJECTS)
     atexit.register(gc.freeze)  # the collections at exit would take 0.1 s
-    from bitnexus.cluster.cli.app import app
-
+    command = app  # resolves the lazy import, during which Ctrl-C must print no traceback
     if handles_sigint:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    app(prog_name="bitnexus")
+    command(prog_name="bitnexus")

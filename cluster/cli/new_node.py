@@ -1,23 +1,18 @@
 """The options and the output of the commands that create a node's data directory."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import typer
 
 from bitnexus.cluster.new.node import COPIES, Introduction, NewNode, cluster_id, optional_settings
+from bitnexus.cluster.offline.chain_builder import ChainEnd
 from bitnexus.cluster.output import print_line, warn, write_json
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.client.policy.urls import hide_passwords
 from bitnexus.node.config import NODE_FILE
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.offline.chain_builder import ChainEnd
-
 
 JoinOption = Annotated[
     str | None,

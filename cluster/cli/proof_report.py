@@ -1,13 +1,12 @@
 """Prints verified decisions, balances and statements for `proof`, `balance` and `statement`."""
 
-from __future__ import annotations
-
 import json
 import sys
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import asdict
 from decimal import Decimal
 from itertools import islice
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 import typer
 
@@ -23,17 +22,19 @@ from bitnexus.cluster.output import (
     print_lines,
     write_json,
 )
+lazy from bitnexus.cluster.kept_head import ProvedHead
+lazy from bitnexus.node.api.messages.serializers import time_text
+lazy from bitnexus.node.proofs.decisions import (
+    FINAL_OUTCOMES,
+    ProvedBalance,
+    ProvedDecision,
+    requested_amounts,
+)
+lazy from bitnexus.node.proofs.statements import ProvedEntry, ProvedStatement
+lazy from bitnexus.node.proofs.verify import ProvedTransaction
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator, Mapping
-
-    from bitnexus.cluster.kept_head import ProvedHead
-    from bitnexus.node.proofs.decisions import ProvedBalance, ProvedDecision
-    from bitnexus.node.proofs.statements import ProvedEntry, ProvedStatement
-    from bitnexus.node.proofs.verify import ProvedTransaction
-
-    Proved = ProvedDecision | ProvedHead | ProvedStatement | ProvedTransaction
-    OnEntry = Callable[[ProvedEntry], object]
+type Proved = ProvedDecision | ProvedHead | ProvedStatement | ProvedTransaction
+type OnEntry = Callable[[ProvedEntry], object]
 
 AllowOption = Annotated[
     list[str] | None,
@@ -66,8 +67,6 @@ _ENTRY_COLUMNS: Final = ("RECORDED", "OUTCOME", "AMOUNT", "BALANCE", "HELD", "RE
 
 def allowed_outcomes(given: list[str] | None) -> set[str]:
     """Return the outcomes for which a command exits with 0. Raises CommandError."""
-    from bitnexus.node.proofs.decisions import FINAL_OUTCOMES
-
     for outcome in given or ():
         if outcome not in _CONCLUSIONS:
             detail = f"--allow: {outcome!r} is not one of {', '.join(_CONCLUSIONS)}"
@@ -79,8 +78,6 @@ def report_decision(
     proved: ProvedDecision, *, is_known: bool, as_json: bool, conclusion: str | None = None
 ) -> None:
     """Print a decision and what its proof withholds. Call `require_outcome` afterwards."""
-    from bitnexus.node.proofs.decisions import requested_amounts
-
     summary = {"outcome": proved.outcome, "reason": proved.reason, "id": str(proved.id)}
     state = _state_fields(proved.state)
     place = {
@@ -414,6 +411,4 @@ def _entry_row(entry: dict[str, Any], by: str) -> list[str]:
 
 
 def _time_text(timestamp_us: int | None) -> str | None:
-    from bitnexus.node.api.messages.serializers import time_text
-
     return None if timestamp_us is None else time_text(timestamp_us)

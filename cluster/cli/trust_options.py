@@ -1,10 +1,8 @@
 """The options that specify the expected cluster and the signatures that a proof requires."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -13,10 +11,9 @@ from bitnexus.cluster.files import read_genesis, reading
 from bitnexus.node.client.environment import CLUSTER_ID_VARIABLE, pinned_cluster_id
 from bitnexus.node.protocol.input.identifiers import to_hash
 from bitnexus.node.system.files.text import decode_text
-
-if TYPE_CHECKING:
-    from bitnexus.node.proofs.policy import Policy
-
+lazy from bitnexus.consensus.block import HASH_BYTES
+lazy from bitnexus.consensus.membership.members import genesis_block
+lazy from bitnexus.node.proofs.policy import MAX_POLICY_BYTES, Policy
 
 GenesisOption = Annotated[
     Path | None,
@@ -77,8 +74,6 @@ class TrustOptions:
         return policy.cluster_id, replace(policy, accepted_recoveries=accepted)
 
     def _policy(self, known: bytes | None) -> Policy:
-        from bitnexus.node.proofs.policy import MAX_POLICY_BYTES, Policy
-
         if self.policy is None:
             assert known is not None, "`read` requires a cluster id for --majority"
             return Policy(known)
@@ -109,8 +104,6 @@ def known_cluster(
 
 def _given_cluster(genesis: Path | None, cluster_id: str | None) -> bytes | None:
     """Return the cluster id from `--genesis` or `--cluster-id`, or None. Raises CommandError."""
-    from bitnexus.consensus.membership.members import genesis_block
-
     if genesis is not None and cluster_id is not None:
         raise CommandError("specify only one of --genesis and --cluster-id", ExitCode.USAGE)
     if genesis is not None:
@@ -119,8 +112,6 @@ def _given_cluster(genesis: Path | None, cluster_id: str | None) -> bytes | None
 
 
 def _parse_cluster_id(text: str, source: str) -> bytes:
-    from bitnexus.consensus.block import HASH_BYTES
-
     try:
         known = bytes.fromhex(text)
     except ValueError:

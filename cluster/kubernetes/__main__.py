@@ -6,8 +6,6 @@ out of the process list and out of the API server's audit log.
 
 # ruff: noqa: E402 - the slow imports follow the signal handler
 
-from __future__ import annotations
-
 from bitnexus.node.system.signals import end_on_sigterm
 from bitnexus.node.system.standard_streams import open_missing_streams
 

@@ -1,14 +1,12 @@
 """The steps of `bitnexus kubernetes init` that run in a pod."""
 
-from __future__ import annotations
-
 import time
-from typing import TYPE_CHECKING
 
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import checked_location
 from bitnexus.cluster.kubernetes.gate import prepare_volume
 from bitnexus.cluster.kubernetes.messages import MakeGenesis, Response
+from bitnexus.cluster.kubernetes.pod import Pod
 from bitnexus.cluster.local_node import certifies
 from bitnexus.cluster.members import read_member, to_member
 from bitnexus.cluster.new.authority import certified_hosts
@@ -17,9 +15,6 @@ from bitnexus.node.config import GENESIS_FILE
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 from bitnexus.node.recovery.repository.repository import open_repository
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.kubernetes.pod import Pod
 
 
 def describe(pod: Pod) -> Response:

@@ -1,7 +1,5 @@
 """The init container `gate`, which exits only when the pod's node may start."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

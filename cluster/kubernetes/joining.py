@@ -4,17 +4,16 @@ The new node is built in a separate directory, whose existence keeps the gate cl
 the data directory only after the ledger has added its key, so every earlier step can be repeated.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.calls import call
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.kubernetes.gate import POLL_S, prepare_volume
+from bitnexus.cluster.kubernetes.messages import Join
 from bitnexus.cluster.kubernetes.pod import Pod, move
 from bitnexus.cluster.members import add_learner, read_member
 from bitnexus.cluster.new.node import Introduction, cluster_id, introduce
@@ -33,9 +32,6 @@ from bitnexus.node.keys.identity import is_unused
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.storage.paths import entries, exists
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.kubernetes.messages import Join
 
 TIMEOUT_S: Final = 30.0
 

@@ -1,22 +1,17 @@
 """Reads and changes the objects of one release by running `kubectl`."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys
 import time
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from bitnexus.cluster.errors import CommandError, ExitCode
-from bitnexus.cluster.kubernetes.messages import HOLD_ANNOTATION, Claim, Response
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.kubernetes.messages import Request
+from bitnexus.cluster.kubernetes.messages import HOLD_ANNOTATION, Claim, Request, Response
 
 GATE: Final = "gate"
 NODE: Final = "node"

@@ -3,9 +3,7 @@
 The command and the image can have different versions, so only add fields that have defaults.
 """
 
-from __future__ import annotations
-
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -63,7 +61,7 @@ class GetHold(Struct, frozen=True, tag=True):
     """Requests the claim's hold, and records it on the volume. Version 0.8 rejects it."""
 
 
-Request: TypeAlias = Describe | MakeGenesis | Join | Trust | GetHold
+type Request = Describe | MakeGenesis | Join | Trust | GetHold
 
 
 class Response(Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -4,17 +4,17 @@ They keep no state of their own. Each step follows from the objects in Kubernete
 the volumes, so an operation can be interrupted and repeated.
 """
 
-from __future__ import annotations
-
 import json
 import time
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
 
 from bitnexus.cluster.errors import CommandError, ExitCode
-from bitnexus.cluster.kubernetes.kubectl import GATE, NODE, KubectlError
+from bitnexus.cluster.kubernetes.kubectl import GATE, NODE, Kubectl, KubectlError, PodState
 from bitnexus.cluster.kubernetes.messages import (
     CLAIM_FILE,
     Describe,
+    Join,
     MakeGenesis,
     Trust,
 )
@@ -22,12 +22,6 @@ from bitnexus.cluster.output import print_note
 from bitnexus.consensus.membership.history import RECOVERY_KEY_FORMAT
 from bitnexus.consensus.membership.members import genesis_block, load_genesis
 from bitnexus.node.config import GENESIS_FILE
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
-    from bitnexus.cluster.kubernetes.kubectl import Kubectl, PodState
-    from bitnexus.cluster.kubernetes.messages import Join
 
 POLL_S: Final = 2.0
 _VOLUME: Final = "/volume"

@@ -1,19 +1,18 @@
 """The view from inside a pod: the chart's values, the volume and the volume's claim."""
 
-from __future__ import annotations
-
 import fcntl
 import http.client
 import json
 import os
 import shutil
 import ssl
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import cached_property
 from http import HTTPStatus
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -24,10 +23,6 @@ from bitnexus.node.config import NODE_FILE, dump_toml, load_config, read_toml
 from bitnexus.node.system.files.directory_sync import sync_directory
 from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
 
 PEER_PORT: Final = 7001
 HTTP_PORT: Final = 8001

@@ -5,8 +5,6 @@ run Python code between fork and exec. It therefore imports only the standard li
 parent-death signal is available only on Linux.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

@@ -6,32 +6,26 @@ therefore resumes an interrupted fill and records nothing twice. The marker file
 of the fill, because another release may invent other transfers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import datetime as dt
 import shlex
 from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from decimal import Decimal
+from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import Final, NoReturn
 from uuid import UUID
 
 from bitnexus.cluster.errors import ClusterError, ExitCode
 from bitnexus.cluster.local.demo_cases import record_cases
 from bitnexus.cluster.local.demo_statement import STATEMENT_FILE, bank_statement
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.protocol.account_types import DeclinedError
+from bitnexus.node.protocol.account_types import DeclinedError, Transfer
 from bitnexus.node.protocol.errors import LedgerClientError
 from bitnexus.node.protocol.input.account_requests import NewPosting, NewTransfer
 from bitnexus.storage.paths import exists, is_dir
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator, Sequence
-    from pathlib import Path
-
-    from bitnexus.node.protocol.account_types import Transfer
 
 MARKER_FILE: Final = "demo.txt"
 TRICKLE_S: Final = 4.0

@@ -3,16 +3,12 @@
 Every operation has a text id or a key, so recording the cases again changes nothing.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.account_types import DeclinedError
-
-if TYPE_CHECKING:
-    from bitnexus.node.client.ledger import LedgerClient
 
 _BANK: Final = "bank:eur"
 _FEES: Final = "fees:eur"

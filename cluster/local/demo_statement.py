@@ -4,17 +4,13 @@ The bank books each payment one day after the ledger, and combines the payouts i
 has interest and a fee, which the ledger lacks.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 from collections import defaultdict
 from decimal import Decimal
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.bookkeeping.reports.tables import csv_line
-
-if TYPE_CHECKING:
-    from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.client.ledger import LedgerClient
 
 STATEMENT_FILE: Final = "bank-statement.csv"
 _DELAY: Final = dt.timedelta(days=1)

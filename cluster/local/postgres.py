@@ -19,8 +19,6 @@ The data directory contains `cluster/` (from initdb), `cluster.postgresql-N/` (d
 `postgres.log` (rotated at each start) and `lock`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import importlib.util
@@ -30,14 +28,17 @@ import shutil
 import signal
 import sys
 import tempfile
+from asyncio.subprocess import Process
+from collections.abc import Callable, Mapping
 from itertools import chain, count
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from psycopg.conninfo import make_conninfo
 
 from bitnexus.cluster.local.child import launcher
 from bitnexus.cluster.local.process import (
+    Backoff,
     describe_exit,
     ends_within,
     last_lines,
@@ -46,12 +47,6 @@ from bitnexus.cluster.local.process import (
     wait_for_event,
 )
 from bitnexus.storage.paths import exists, is_dir
-
-if TYPE_CHECKING:
-    from asyncio.subprocess import Process
-    from collections.abc import Callable, Mapping
-
-    from bitnexus.cluster.local.process import Backoff
 
 _PORT = 5432
 _SOCKET = f".s.PGSQL.{_PORT}"

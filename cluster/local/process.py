@@ -5,27 +5,23 @@ kills the child when the supervisor dies (see `cluster.local.child`). Its output
 file, so a dead supervisor cannot cause a broken pipe.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
 import resource
 import signal
 from collections import deque
+from collections.abc import Callable, Collection, Coroutine, Sequence
 from dataclasses import dataclass
 from enum import StrEnum, unique
 from itertools import count
 from logging.handlers import RotatingFileHandler
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from bitnexus.cluster.local.child import launcher
 from bitnexus.node.system.aio.hangup import on_hangup
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Coroutine, Sequence
-    from pathlib import Path
 
 _KEPT_LOGS: Final = 5
 _MAX_LOG_BYTES: Final = 16 << 20

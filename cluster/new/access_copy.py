@@ -4,12 +4,12 @@ Unlike scp, the copy replaces the target atomically and keeps its owner and mode
 partly written file could lose the `users` or `expires` line of a token.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
 
 import msgspec
 
@@ -18,10 +18,6 @@ from bitnexus.cluster.files import reading
 from bitnexus.node.config import split_address
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 from bitnexus.storage.paths import in_subdirectories
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from pathlib import Path
 
 _REMOTE: Final = re.compile(r"((?:[^/@:]+@)?(?:\[[^/\]]+\]|[^/:]+)):(.*)", re.DOTALL)
 """`[user@]host:path`. As in scp, a slash before the first colon makes a target local."""

@@ -4,18 +4,18 @@ A revocation on any target takes precedence over an entry in the local file. The
 that revocation but keeps the entry, which may be the only copy from which to reinstate the client.
 """
 
-from __future__ import annotations
-
 import json
 import re
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.new.access_copy import TargetError, read_target, replace_target
 from bitnexus.cluster.output import warn
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys.access import (
+    ApiClient,
     NoClientError,
     format_time,
     parse_clients,
@@ -26,11 +26,6 @@ from bitnexus.node.keys.access import (
 )
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.system.files.text import read_text
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from bitnexus.node.keys.access import ApiClient
 
 _TOKEN_LINE: Final = re.compile(r"^[^#\n]*sha256:([0-9a-f]{64})", re.MULTILINE)
 

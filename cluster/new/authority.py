@@ -5,15 +5,14 @@ small images, its options differ between versions and LibreSSL, and before 3.4 `
 backdate a certificate. Only `bitnexus cluster` imports this module.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import ssl
 import tempfile
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from itertools import product
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -23,9 +22,6 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import naming
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 AUTHORITY_DAYS: Final = 7_300
 NODE_DAYS: Final = 800

@@ -4,22 +4,18 @@ The cluster directory may be outdated, so each installed certificate is fetched 
 any certificate is issued.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from datetime import datetime
+from pathlib import Path
+from typing import Final
 
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.new.authority import Authority, certified_hosts, expiry_of
 from bitnexus.cluster.new.directories import CA_FILE, CERTIFICATE_FILE, copy_host, member_files
 from bitnexus.node.config import split_address
-
-if TYPE_CHECKING:
-    from datetime import datetime
-    from pathlib import Path
 
 _IS_DIRECTORY: Final = re.compile("not a regular file|omitting directory|is a directory")
 

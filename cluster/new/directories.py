@@ -14,20 +14,20 @@
 A directory is created completely or not at all.
 """
 
-from __future__ import annotations
-
 import re
 import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import reading, write_new
 from bitnexus.cluster.new.authority import NODE_DAYS, Authority, certified_hosts, is_issued_by
+from bitnexus.cluster.new.machines import Machine
 from bitnexus.cluster.new.node import Introduction, cluster_id
 from bitnexus.cluster.offline.restore import Source, restore_chain, restore_errors
 from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis, load_genesis
@@ -50,11 +50,6 @@ from bitnexus.node.recovery.bootstrap import JOIN_FILE, MEMBER_FILE, dump_invita
 from bitnexus.node.system.files.staged import staged_directory, write_atomically
 from bitnexus.node.system.listen_address import ALL_ADDRESSES
 from bitnexus.storage.paths import exists, in_subdirectories, is_file
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-
-    from bitnexus.cluster.new.machines import Machine
 
 ADMINISTRATOR: Final = "administrator"
 ACCESS_FILE: Final = "access.toml"

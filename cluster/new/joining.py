@@ -4,14 +4,14 @@ The cluster directory may lack the directories of running nodes. Names and liven
 from the running members.
 """
 
-from __future__ import annotations
-
 import os
 import time
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import count
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import naming, read_genesis
@@ -20,17 +20,12 @@ from bitnexus.cluster.new.machines import Machine, default_ports, plan_machines
 from bitnexus.cluster.new.node import Introduction, cluster_id, introduce, refuse_other_chain
 from bitnexus.cluster.new.tokens import read_running_access
 from bitnexus.cluster.offline.restore import Source, refuse_other_cluster
+from bitnexus.consensus.membership.members import Member
 from bitnexus.node.client.environment import TOKEN_VARIABLE
 from bitnexus.node.config import GENESIS_FILE, join_address, split_address
+from bitnexus.node.protocol.access_file import AccessFile
 from bitnexus.node.protocol.outcomes import MemberState
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-    from pathlib import Path
-
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.protocol.access_file import AccessFile
 
 SILENCE_WAIT_S: Final = 5.0
 """The time within which the cluster reports a member that has just failed as silent."""

@@ -1,20 +1,14 @@
 """Validates the names, addresses and ports of a new cluster before any file is written."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.errors import CommandError, ExitCode
-from bitnexus.consensus.membership.members import MAX_MEMBERS
+from bitnexus.consensus.membership.members import MAX_MEMBERS, Member
 from bitnexus.node.config import is_loopback, join_address, split_address
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.membership.members import Member
 
 PEER_PORT: Final = 7001
 HTTP_PORT: Final = 8001

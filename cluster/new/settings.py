@@ -1,20 +1,15 @@
 """Derives the shared settings of a new node from the running members."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from pathlib import Path
+from typing import Any, Final
 
 import msgspec
 
 from bitnexus.node.config import NODE_FILE, NodeConfig, read_toml
 from bitnexus.node.protocol.outcomes import MemberState
+from bitnexus.node.protocol.shapes import Cluster
 from bitnexus.node.runtime.shared_settings import COMPARED, INHERITED, without_secrets
 from bitnexus.storage.paths import in_subdirectories
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from bitnexus.node.protocol.shapes import Cluster
 
 INDIRECT_PREFIXES: Final = ("env:", "file:/")
 """Prefixes of connection strings that are resolved on the nodes and contain no password."""

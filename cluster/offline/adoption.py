@@ -5,16 +5,15 @@ the point of no return: the donor's key can start before it, and never afterward
 repeated. The new node's first start claims the chain and draws a disk ID (`open_chain`).
 """
 
-from __future__ import annotations
-
 import errno
 import filecmp
 import os
 import tempfile
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -30,11 +29,14 @@ from bitnexus.cluster.offline.backup import blocks_through
 from bitnexus.cluster.offline.chain_builder import roster_of
 from bitnexus.cluster.offline.export_lines import What, lines_of
 from bitnexus.cluster.output import counted, warn
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.membership.changes import is_internal_block
 from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.node.client.errors import UnavailableError
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import LOCK_FILE, NodeConfig
 from bitnexus.node.keys.identity import is_unused, load_identity, unused_file
+from bitnexus.node.protocol.shapes import Cluster, MemberState
 from bitnexus.node.recovery.bootstrap import load_bootstrap
 from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE, is_small
 from bitnexus.node.system.files.damaged_blocks import load_damaged
@@ -56,13 +58,6 @@ from bitnexus.storage.index.inherited import (
 from bitnexus.storage.index.store import IndexStore
 from bitnexus.storage.lmdb.environment import has_environment, verify_pages
 from bitnexus.storage.paths import exists, is_symlink
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.shapes import Cluster, MemberState
 
 CHECKED_BLOCKS: Final = 1_000
 """The newest blocks are verified at once, because a torn copy is most likely to damage them."""

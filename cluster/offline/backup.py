@@ -10,11 +10,11 @@ function. This leaves out votes and the uncommitted tail, and avoids a long read
 would keep a running node from reusing pages.
 """
 
-from __future__ import annotations
-
 import hashlib
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 import msgspec
 
@@ -31,11 +31,6 @@ from bitnexus.storage.chain.sealers import check_signed
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import IndexUnusableError, StoreMissingError
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from pathlib import Path
-
 
 MANIFEST_FILE: Final = "manifest.json"
 _DATA_FILE: Final = f"{CHAIN_DIRECTORY}/data.mdb"

@@ -4,12 +4,10 @@ No derived data is trusted. Hashes, roots, signatures, decisions and id uniquene
 from the blocks, and the allowed sealers follow from genesis and the membership changes.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import Counter
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from bitnexus.cluster.offline.replay import DuplicateIdError, Replay
 from bitnexus.consensus.accounts.ranges import RecordedChanges, records_fault
@@ -34,12 +32,8 @@ from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.membership.members import Genesis, genesis_block
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.keys.chain_tokens import count_token_records
+from bitnexus.storage.chain.contract import Chain
 from bitnexus.storage.index.subjects import subjects_of, update_holds
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.storage.chain.contract import Chain
 
 
 @dataclass(frozen=True, slots=True)

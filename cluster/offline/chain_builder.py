@@ -5,25 +5,18 @@ store has a commit index but no vote history. It is therefore marked as restored
 `node.recovery.bootstrap` accepts it only with a key that has never voted or acknowledged a block.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
-from bitnexus.cluster.offline.chain_auditor import ChainAuditor
+from bitnexus.cluster.offline.chain_auditor import AuditFailure, ChainAuditor
 from bitnexus.cluster.offline.chain_auditor import roster_of as roster_of  # noqa: PLC0414 - exported here
 from bitnexus.cluster.offline.pipeline import Pipeline
-from bitnexus.consensus.block import InvalidBlockError, check_signature
+from bitnexus.cluster.offline.replay import Replay
+from bitnexus.consensus.block import Block, InvalidBlockError, check_signature
 from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.store import ChainStore
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-    from pathlib import Path
-
-    from bitnexus.cluster.offline.chain_auditor import AuditFailure
-    from bitnexus.cluster.offline.replay import Replay
-    from bitnexus.consensus.block import Block
 
 _SAVE_BLOCKS: Final = 4_000
 _SAVE_BYTES: Final = 8 << 20

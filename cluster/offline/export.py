@@ -7,12 +7,12 @@ lost in a power failure reads as NUL bytes, which no valid line contains, so eve
 first NUL byte on is discarded.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os
-from typing import TYPE_CHECKING, Final, Protocol
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import BinaryIO, Final, Protocol
 
 import msgspec
 
@@ -31,17 +31,10 @@ from bitnexus.cluster.offline.export_proof import (
 )
 from bitnexus.cluster.offline.linked_chain import LinkedChain
 from bitnexus.cluster.offline.replay import DuplicateIdError, SeenIds
-from bitnexus.consensus.block import InvalidBlockError, is_format_switch
+from bitnexus.consensus.block import Block, InvalidBlockError, is_format_switch
 from bitnexus.node.proofs.signed_head import HeadError, parse_head
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from pathlib import Path
-    from typing import BinaryIO
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.chain.store import ChainStore
 
 MARKED_BYTES: Final = 32 << 20
 """The number of bytes exported between marks, the points from which an export can be resumed."""

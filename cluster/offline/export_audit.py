@@ -6,11 +6,11 @@ member must have signed the last block. Every decision is replayed (`cluster.off
 Only one block is in memory at a time.
 """
 
-from __future__ import annotations
-
 import hashlib
+from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import BinaryIO, Final
 
 import msgspec
 
@@ -34,6 +34,7 @@ from bitnexus.cluster.offline.replay import DuplicateIdError, Replay
 from bitnexus.consensus.block import (
     SIGNATURE_BYTES,
     ZERO_HASH,
+    Block,
     Header,
     InvalidBlockError,
     block_from_parts,
@@ -41,6 +42,7 @@ from bitnexus.consensus.block import (
     is_format_switch,
 )
 from bitnexus.consensus.leaves import leaves_of
+from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.merkle import EMPTY_ROOT, transactions_root
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.api.messages.serializers import time_text
@@ -49,14 +51,6 @@ from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import HistoryRow
 from bitnexus.node.protocol.shapes import BlockDetail, HistoryItem
 from bitnexus.storage.index.recent import Place
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-    from typing import BinaryIO
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.members import Member
 
 _JSON: Final = msgspec.json.Encoder()
 _MODIFIED: Final = (

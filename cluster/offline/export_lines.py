@@ -6,22 +6,32 @@ people and programs. The verifier derives each line again, so these forms must n
 The fields of chain formats 3 and 4 are present only if they are set, so older lines are unchanged.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterator
 from enum import StrEnum, unique
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from bitnexus.consensus.accounts.amounts import format_units
-from bitnexus.consensus.accounts.operations import NO_OPTIONS, Open, Update, kind_of
+from bitnexus.consensus.accounts.operations import (
+    NO_OPTIONS,
+    Open,
+    Options,
+    Signers,
+    Terms,
+    Update,
+    kind_of,
+)
 from bitnexus.consensus.accounts.results import (
     NO_CONTROLS,
     AccountState,
+    Decision,
+    Result,
     StatusChange,
     count_plain,
     decode_decision,
 )
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.decisions import ACCEPTED, ITEMIZED, is_decision
 from bitnexus.node.api.messages.serializers import (
     block_summary,
@@ -32,13 +42,6 @@ from bitnexus.node.api.messages.serializers import (
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import HistoryRow
 from bitnexus.storage.index.recent import Place
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from bitnexus.consensus.accounts.operations import Options, Signers, Terms
-    from bitnexus.consensus.accounts.results import Decision, Result
-    from bitnexus.consensus.block import Block
 
 _ENCODER: Final = msgspec.json.Encoder()
 

@@ -10,38 +10,32 @@ With the registered recovery key, the node does not need to be a member. The rec
 a RECOVER_WITH_KEY block that makes the node the only member.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
+from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
-from bitnexus.consensus.block import TRANSACTION_ID_BYTES, Sealer
+from bitnexus.consensus.block import TRANSACTION_ID_BYTES, Block, Sealer
 from bitnexus.consensus.membership.changes import (
     Change,
     ChangeError,
     ChangeKind,
+    Membership,
     change_transaction,
 )
 from bitnexus.consensus.membership.history import Roster
+from bitnexus.consensus.membership.members import Member
+from bitnexus.consensus.messages import MemberId
 from bitnexus.consensus.ready import HardState
+from bitnexus.node.keys.identity import Identity
 from bitnexus.node.peers.probe import probe
 from bitnexus.node.protocol.shapes import Cluster
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.changes import Membership
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.node.keys.identity import Identity
-    from bitnexus.storage.chain.contract import Chain
+from bitnexus.storage.chain.contract import Chain
 
 NANOS_PER_MICRO: Final = 1_000
 PROBE_TIMEOUT_S: Final = 2.0

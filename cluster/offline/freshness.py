@@ -4,12 +4,11 @@ A backup reads only the disk, so it cannot detect blocks that the node never rec
 readiness endpoint reports whether it follows a leader, and requires no token.
 """
 
-from __future__ import annotations
-
 import fcntl
 import time
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.offline.backup import committed_index, is_backup
@@ -21,12 +20,8 @@ from bitnexus.node.recovery.bootstrap import remembers
 from bitnexus.node.recovery.repository.divergence import has_transactions
 from bitnexus.node.system.files.chain_origin import is_copy
 from bitnexus.node.system.files.saved_alarms import load_alarms
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from bitnexus.storage.chain.store import ChainStore
 
 _REQUEST_TIMEOUT_S: Final = 10.0
 _COMMIT_WAIT_S: Final = 5.0

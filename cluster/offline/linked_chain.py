@@ -6,28 +6,22 @@ starting from the cluster id.
 `cluster.offline.audit` checks every rule for every block instead.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Sequence
 
 from bitnexus.consensus.block import (
     FORMAT_VERSION,
+    Block,
     InvalidBlockError,
     Rule,
     check_signature,
 )
 from bitnexus.consensus.membership.changes import is_roster_change
 from bitnexus.consensus.membership.history import Roster
+from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.merkle import CompactRange, leaf_hash
 from bitnexus.node.keys.chain_tokens import count_token_records
 from bitnexus.node.proofs.signed_head import Head, HeadError, origin_of, parse_head
 from bitnexus.node.proofs.verify import signers_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.members import Member
 
 
 class LinkedChain:

@@ -5,25 +5,19 @@ ranges in order and checks the links, the membership and the ids. A range theref
 after all results that it assumed are verified, and the first invalid block is reported.
 """
 
-from __future__ import annotations
-
 from collections import deque
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import groupby
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from bitnexus.cluster.offline.chain_auditor import confirm_deferring
+from bitnexus.cluster.offline.chain_auditor import AuditFailure, ChainAuditor, confirm_deferring
 from bitnexus.cluster.offline.range_check import confirm_range
 from bitnexus.consensus.accounts.ranges import RecordedChanges
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
 from bitnexus.node.index.workers import Workers
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
-    from bitnexus.cluster.offline.chain_auditor import AuditFailure, ChainAuditor
-    from bitnexus.consensus.block import Block
 
 RANGE_BYTES: Final = 512 << 10
 """The size of a range, about 700 blocks of one transfer. A shorter chain starts no worker."""

@@ -5,28 +5,22 @@ copy of such blocks, so recovery verifies them and appends them first (`cluster.
 `bitnexus verify` checks such blocks too, because their rows affect the views.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from typing import Final
 
 import psycopg
 
 from bitnexus.cluster.offline.chain_auditor import ChainAuditor
 from bitnexus.cluster.offline.chain_builder import ChainRefusedError
-from bitnexus.cluster.offline.tail import Fork, Span, check_next
+from bitnexus.cluster.offline.tail import Fork, Span, Tail, check_next
+from bitnexus.consensus.block import Block
 from bitnexus.node.runtime.monitors.postgres_divergence import first_difference
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import StorageError
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
 from bitnexus.storage.postgres.compare import SavedBlocks
 from bitnexus.storage.postgres.read import StoredBlockError, stored_block
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.cluster.offline.tail import Tail
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.chain.store import ChainStore
 
 _IGNORED_TIMEOUT_S: Final = 2.0
 """How long a recovery waits for a database that the operator has chosen to ignore."""

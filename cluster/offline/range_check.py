@@ -4,13 +4,17 @@ A worker can only confirm blocks. The parent checks every other block itself, so
 defines each error, and a missing piece of state or a killed worker only costs time.
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from bitnexus.consensus.accounts.ranges import RangeBooks, check_client_signatures, records_fault
-from bitnexus.consensus.accounts.results import decode_account, decode_decision
+from bitnexus.consensus.accounts.results import (
+    AccountState,
+    Decision,
+    StatusChange,
+    decode_account,
+    decode_decision,
+)
 from bitnexus.consensus.block import (
     InvalidBlockError,
     block_from_parts,
@@ -18,11 +22,6 @@ from bitnexus.consensus.block import (
     check_signature,
 )
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.accounts.results import AccountState, Decision, StatusChange
 
 
 @dataclass(frozen=True, slots=True)

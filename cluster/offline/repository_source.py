@@ -1,16 +1,16 @@
 """Reads a backup repository as a source for restores and for verification."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.offline.audit import AuditFailure, ChainAuditor, Step, audit_blocks
-from bitnexus.cluster.offline.chain_builder import ChainEnd
+from bitnexus.cluster.offline.chain_builder import ChainBuilder, ChainEnd
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.membership.changes import (
     RecoveryKeyChange,
     is_membership_change,
@@ -21,14 +21,7 @@ from bitnexus.node.recovery.repository.errors import (
     NotARepositoryError,
     NotInRepositoryError,
 )
-from bitnexus.node.recovery.repository.repository import MANIFEST
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
-    from bitnexus.cluster.offline.chain_builder import ChainBuilder
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.recovery.repository.repository import Repository
+from bitnexus.node.recovery.repository.repository import MANIFEST, Repository
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 

@@ -4,12 +4,9 @@ The comparison starts at the newest block that both have. If that block is equal
 segments are listed and read, so the cost does not depend on the length of the chain.
 """
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING
 
-from bitnexus.cluster.offline.tail import Fork, Span
+from bitnexus.cluster.offline.tail import Fork, Span, Tail
 from bitnexus.node.keys.chain_tokens import records_in
 from bitnexus.node.recovery.repository.divergence import first_difference
 from bitnexus.node.recovery.repository.errors import (
@@ -18,11 +15,7 @@ from bitnexus.node.recovery.repository.errors import (
     OtherChainError,
     RepositoryUnavailableError,
 )
-from bitnexus.node.recovery.repository.repository import Listing
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.offline.tail import Tail
-    from bitnexus.node.recovery.repository.repository import Repository
+from bitnexus.node.recovery.repository.repository import Listing, Repository
 
 
 class RepositoryTail:

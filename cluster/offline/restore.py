@@ -4,23 +4,24 @@ These sources contain committed blocks but no votes. The chain therefore belongs
 a new key and name. It joins like any other node, but fetches only the newer blocks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import aclosing, closing, contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final
 
 from bitnexus.cluster.errors import CommandError, ExitCode, exit_code_of, postgres_errors
 from bitnexus.cluster.files import checked_location, naming
 from bitnexus.cluster.offline.backup import (
     MANIFEST_MISMATCH,
     BackupError,
+    BackupManifest,
     check_backup,
     head_at,
     open_to_read,
@@ -40,13 +41,9 @@ from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError, StorageError
 from bitnexus.storage.lmdb.environment import has_environment
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from concurrent.futures import Future
-
-    from bitnexus.cluster.offline.backup import BackupManifest
-    from bitnexus.storage.postgres.compare import Difference
+lazy from bitnexus.storage.postgres.compare import Difference
+lazy from bitnexus.storage.postgres.read import StoredBlockError, open_checkpoints, stored_blocks
+lazy from bitnexus.storage.postgres.schema import CheckpointSchemaError
 
 CUT_FILE: Final = "cut-chain"
 """Has the hash of the block at which `node init --until` has cut the directory's chain."""
@@ -108,7 +105,6 @@ class PostgresSource:
 
     def hash_at(self, index: int) -> bytes | None:
         """Return the hash of a block up to `head`, or None if its row is missing."""
-        from bitnexus.storage.postgres.read import open_checkpoints
 
         async def read() -> bytes | None:
             async with await open_checkpoints(self.dsn) as store:
@@ -123,8 +119,6 @@ class PostgresSource:
         Blocks are rebuilt from the raw bytes of each transaction. A column that disagrees with
         those bytes causes a warning, not a failure.
         """
-        from bitnexus.storage.postgres.read import StoredBlockError, open_checkpoints, stored_blocks
-
         changes: list[Difference] = []  # the first few
         count, first = 0, builder.auditor.next_index
         last_changes: dict[int, Difference] = {}  # by block, for the blocks that are not verified
@@ -170,7 +164,7 @@ class PostgresSource:
             warn(f"PostgreSQL: {counted(count - _SHOWN_CHANGES, 'further row')} changed")
 
 
-Source: TypeAlias = BackupSource | RepositorySource | PostgresSource
+type Source = BackupSource | RepositorySource | PostgresSource
 
 
 def open_backup(directory: Path) -> BackupSource:
@@ -200,8 +194,6 @@ def open_source(location: str, until: str | None = None) -> BackupSource | Repos
 
 def open_postgres(dsn: str) -> PostgresSource:
     """Return the current checkpoints of a database as a restore source."""
-    from bitnexus.storage.postgres.read import open_checkpoints
-    from bitnexus.storage.postgres.schema import CheckpointSchemaError
 
     async def look() -> ChainEnd:
         async with await open_checkpoints(dsn) as store:

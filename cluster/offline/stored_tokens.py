@@ -1,22 +1,18 @@
 """Reads the tokens of a chain on which no node is running."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.offline.backup import read_through
 from bitnexus.cluster.offline.chain_builder import roster_of
+from bitnexus.cluster.offline.tail import Tail
 from bitnexus.consensus.transaction import CLUSTER_USER_ID, TOKEN_KIND
 from bitnexus.node.config import INDEX_DIRECTORY
 from bitnexus.node.keys.chain_tokens import TOKENS_FORMAT, ChainTokens, records_in
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import StorageError
 from bitnexus.storage.index.store import IndexStore
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.offline.tail import Tail
-    from bitnexus.storage.chain.store import ChainStore
 
 _PAGE_ROWS: Final = 1_000
 

@@ -4,26 +4,20 @@ The blocks are verified and staged in a spool file. The chain therefore changes 
 copy has been compared and every other check has passed.
 """
 
-from __future__ import annotations
-
 from array import array
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import IO, TYPE_CHECKING, Final
+from typing import IO, Final
 
+from bitnexus.cluster.offline.chain_auditor import ChainAuditor
 from bitnexus.cluster.offline.chain_builder import ChainRefusedError
-from bitnexus.consensus.block import HASH_BYTES, decode_block
+from bitnexus.consensus.block import HASH_BYTES, Block, decode_block
 from bitnexus.consensus.membership.changes import change_kind, is_roster_change
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.keys.chain_tokens import TokenRecord, records_in
+from bitnexus.storage.chain.contract import Chain
 from bitnexus.storage.chain.sealers import is_signed
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
-    from bitnexus.cluster.offline.chain_auditor import ChainAuditor
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.chain.contract import Chain
 
 _LENGTH_BYTES: Final = 4
 _SAVE_BYTES: Final = 8 << 20

@@ -4,13 +4,12 @@ A recovery takes every block of these copies that continues its chain. It refuse
 other block, or to continue with an unreadable copy, unless an option has accepted that loss.
 """
 
-from __future__ import annotations
-
 import shlex
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.errors import CommandError, ExitCode, postgres_errors
 from bitnexus.cluster.offline.chain_builder import ChainRefusedError
@@ -22,17 +21,13 @@ from bitnexus.cluster.offline.postgres_tail import (
 from bitnexus.cluster.offline.repository_tail import RepositoryTail
 from bitnexus.cluster.offline.tail import Fork, Span, Tail
 from bitnexus.cluster.output import counted, warn
+from bitnexus.node.config import NodeConfig
 from bitnexus.node.recovery.repository.errors import (
     DamagedRepositoryError,
     RepositoryError,
     RepositoryUnavailableError,
 )
 from bitnexus.node.recovery.repository.repository import Repository, open_repository
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from bitnexus.node.config import NodeConfig
 
 _FORKED: Final = (
     "The history has forked, so discard neither branch "

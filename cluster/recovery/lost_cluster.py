@@ -4,12 +4,13 @@ The result is a cluster directory as `cluster new` creates it, with a new CA, a 
 token and one node, whose chain ends with the recovery block.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Mapping, Sequence
+from pathlib import Path
 
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.new.directories import make_cluster
+from bitnexus.cluster.new.machines import Machine
+from bitnexus.cluster.offline.repository_source import RepositorySource
 from bitnexus.cluster.offline.restore import (
     BackupSource,
     open_source,
@@ -21,13 +22,6 @@ from bitnexus.cluster.recovery.procedure import RecoveryRequest, RecoveryResult,
 from bitnexus.consensus.membership.members import Genesis, genesis_of
 from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
 from bitnexus.node.recovery.repository.repository import open_repository
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from pathlib import Path
-
-    from bitnexus.cluster.new.machines import Machine
-    from bitnexus.cluster.offline.repository_source import RepositorySource
 
 
 def restore_cluster(

@@ -3,13 +3,13 @@
 A recovery locks the data directory, and audits the whole chain unless the audit is deferred.
 """
 
-from __future__ import annotations
-
 import tempfile
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import IO, TYPE_CHECKING
+from pathlib import Path
+from typing import IO
 
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import naming
@@ -17,6 +17,7 @@ from bitnexus.cluster.new.tokens import update_restored_access
 from bitnexus.cluster.offline.audit import ChainAuditor, audit_store
 from bitnexus.cluster.offline.chain_builder import roster_of
 from bitnexus.cluster.offline.force_recovery import (
+    RecoveryPlan,
     RecoveryRefusedError,
     plan_recovery,
     recover,
@@ -26,6 +27,7 @@ from bitnexus.cluster.offline.repository_source import RepositorySource
 from bitnexus.cluster.offline.restore import (
     CUT_FILE,
     BackupSource,
+    Source,
     refuse_other_cluster,
     restore_errors,
     restoring_chain,
@@ -35,6 +37,7 @@ from bitnexus.cluster.output import progress_bar, warn
 from bitnexus.cluster.recovery.copies import Copies, compare_copies, empty_repository
 from bitnexus.cluster.recovery.tokens import RecoveredTokens, keep_revocations, plan_tokens
 from bitnexus.consensus.alarms import AlarmCode
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
 from bitnexus.node.config import INDEX_DIRECTORY, LOCK_FILE, NodeConfig, load_config
 from bitnexus.node.keys.identity import Identity, load_identity, mark_used
@@ -58,14 +61,6 @@ from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError, StoreM
 from bitnexus.storage.index.store import remove_index
 from bitnexus.storage.lmdb.environment import has_environment
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-    from pathlib import Path
-
-    from bitnexus.cluster.offline.force_recovery import RecoveryPlan
-    from bitnexus.cluster.offline.restore import Source
-    from bitnexus.consensus.block import Block
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,28 +3,22 @@
 Otherwise rewinding the ledger to the time before a theft would make the thief's token valid again.
 """
 
-from __future__ import annotations
-
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.offline.stored_tokens import read_tokens
+from bitnexus.cluster.offline.tail import Tail
 from bitnexus.cluster.output import warn
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys.access import block_tokens, revocations
 from bitnexus.node.keys.chain_tokens import TokenRecord, entry_of
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX
 from bitnexus.node.system.files.text import TextFileError, read_text
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from pathlib import Path
-
-    from bitnexus.cluster.offline.tail import Tail
-    from bitnexus.storage.chain.store import ChainStore
 
 
 @dataclass(frozen=True, slots=True)

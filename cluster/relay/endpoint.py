@@ -5,25 +5,21 @@ the receiver closes the connection during the upload. httpcore provides only the
 because its HTTP layer would almost double a webhook's cost. The client's `Connection` speaks HTTP.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
+import ssl
 import threading
 import time
 from concurrent.futures import Future
 from contextlib import suppress
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import httpcore
 import httpx
 
 from bitnexus.node.client.policy.messages import ReadError
 from bitnexus.node.client.transport.http11 import READ_BYTES, Connection
-
-if TYPE_CHECKING:
-    import ssl
 
 REQUEST_TIMEOUT_S: Final = 30.0
 _MAX_TIMEOUT_S: Final = 240.0

@@ -4,8 +4,6 @@ Transfers and accounts are passed through as the node encoded them. Only the fie
 a webhook's type, id and order are decoded, so new fields need no change here.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
 
 import msgspec

@@ -5,27 +5,22 @@ therefore repeats at most one webhook, and a restore that removes any block from
 may have received a webhook is detected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
+from collections.abc import Callable
 from contextlib import aclosing, suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, Annotated, Final, NoReturn
+from pathlib import Path
+from typing import Annotated, Final, NoReturn
 
 import msgspec
 
 from bitnexus.cluster.relay.events import RawBlock
+from bitnexus.cluster.relay.webhooks import Webhook, WebhookSender
 from bitnexus.node.client.calls.event_stream import BlockStream
 from bitnexus.node.client.errors import LedgerClientError, UnavailableError
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.system.files.staged import write_atomically
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
-    from bitnexus.cluster.relay.webhooks import Webhook, WebhookSender
-    from bitnexus.node.client.ledger import LedgerClient
 
 _RECONNECT_S: Final = 1.0
 _LINE_BYTES: Final = 159

@@ -1,25 +1,21 @@
 """Signs and posts webhooks as specified by Standard Webhooks (https://www.standardwebhooks.com)."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hmac
 import random
 import time
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC
 from email.utils import parsedate_to_datetime
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import httpx
 import msgspec
 
 from bitnexus.cluster.relay.endpoint import Endpoint, NoResponseError, ResponseHead
 from bitnexus.node import VERSION
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
 
 FIRST_DELAY_S: Final = 0.5
 MAX_DELAY_S: Final = 60.0

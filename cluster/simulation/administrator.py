@@ -6,33 +6,28 @@ with a new key and an empty chain. The operator never discards so many disks tha
 permanently. This loop reaches more states than a fixed script of changes would.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from nacl.signing import SigningKey
 
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
+from bitnexus.cluster.simulation.machine import Cluster, Machine
 from bitnexus.cluster.simulation.rejoins import Rejoins
 from bitnexus.consensus.membership.changes import (
     Change,
     ChangeError,
     ChangeKind,
     ChangeRefusal,
+    Membership,
     RecoveryKeyChange,
 )
 from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.ready import Role
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.cluster.simulation.machine import Cluster, Machine
-    from bitnexus.consensus.membership.changes import Membership
 
 LOOK_S: Final = 0.6
 """The mean interval between two reconciliation passes while faults are being injected."""

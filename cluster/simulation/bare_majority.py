@@ -7,25 +7,19 @@ delayed message can break the fixed rhythm in which two nodes make no progress. 
 continue, each of them can cost a timeout, so the deadline ends them and starts once more.
 """
 
-from __future__ import annotations
-
 from collections import Counter
+from collections.abc import Callable
 from functools import partial
 from itertools import permutations
 from math import sqrt
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
+from bitnexus.cluster.simulation.machine import Machine
+from bitnexus.cluster.simulation.network import Link
 from bitnexus.cluster.simulation.rejoins import REJOIN_S
-from bitnexus.cluster.simulation.strikes import find_leader
+from bitnexus.cluster.simulation.strikes import Stage, find_leader
 from bitnexus.cluster.simulation.stuck import describe_nodes
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.cluster.simulation.machine import Machine
-    from bitnexus.cluster.simulation.network import Link
-    from bitnexus.cluster.simulation.strikes import Stage
 
 MAJORITY_S: Final = 15
 """The time within which a bare majority must make progress."""

@@ -5,25 +5,17 @@ only if a follow-up arrived between two evictions, so each eviction is checked d
 same applies to the books of unapplied blocks after a truncation.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
 
 from bitnexus.cluster.chaos.clients.payment_teller import EXTRA_ACCOUNTS
 from bitnexus.cluster.chaos.clients.teller import ACCOUNTS
+from bitnexus.cluster.simulation.members_watch import Watched
+from bitnexus.cluster.simulation.record import Trace
 from bitnexus.consensus.accounts.blocks import BlockChanges
-from bitnexus.consensus.accounts.results import decisions_in
-from bitnexus.storage.index.recent import id_of
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from bitnexus.cluster.simulation.members_watch import Watched
-    from bitnexus.cluster.simulation.record import Trace
-    from bitnexus.consensus.accounts.results import StatusChange
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.index.recent import Place
+from bitnexus.consensus.accounts.results import StatusChange, decisions_in
+from bitnexus.consensus.block import Block
+from bitnexus.storage.index.recent import Place, id_of
 
 
 class CachesWatch:

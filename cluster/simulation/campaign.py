@@ -3,31 +3,24 @@
 Workers share no state, so the results do not depend on how the seeds are distributed.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time
 from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 from multiprocessing import resource_tracker
 from multiprocessing.context import SpawnContext, SpawnProcess
 from multiprocessing.popen_spawn_posix import Popen
-from typing import TYPE_CHECKING, Final
+from multiprocessing.process import BaseProcess
+from typing import Final
 
-from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario
+from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario, SimulatedFault
 from bitnexus.cluster.simulation.nemesis import missed_faults
-from bitnexus.cluster.simulation.walks.search import WalksResult, run_walks
+from bitnexus.cluster.simulation.walks.search import FailedWalk, WalksResult, run_walks
 from bitnexus.cluster.simulation.world import Result, simulate
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-    from multiprocessing.process import BaseProcess
-
-    from bitnexus.cluster.simulation.faults import SimulatedFault
-    from bitnexus.cluster.simulation.walks.search import FailedWalk
 
 MAX_RUNS: Final = 100
 """The maximum number of runs spent on shrinking one failure."""

@@ -3,11 +3,11 @@
 Faults end, but a distant site, a slow link or a reduced limit does not.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from math import ceil, inf
-from typing import TYPE_CHECKING, Final
+from random import Random
+from typing import Final
 
 from bitnexus.cluster.simulation.limits import (
     BOOK_LIMITS,
@@ -18,10 +18,6 @@ from bitnexus.cluster.simulation.limits import (
 )
 from bitnexus.consensus.leadership import MAX_APPEND_BYTES
 from bitnexus.node.member.mempool import QueueLimits
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-    from random import Random
 
 MAX_ROUND_TRIP_US: Final = 200_000
 ROUND_TRIP_SPAN: Final = 16

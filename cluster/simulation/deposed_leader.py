@@ -10,22 +10,17 @@ Random partitions rarely combine these steps:
 Other faults often interrupt the steps, so half of the seeds also run them after healing.
 """
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.cluster.chaos.fault_context import SkippedError
+from bitnexus.cluster.chaos.scenario import Injection
+from bitnexus.cluster.chaos.targets import SkippedError
 from bitnexus.cluster.simulation.events import Timers
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
+from bitnexus.cluster.simulation.machine import Machine
+from bitnexus.cluster.simulation.network import Link
 from bitnexus.cluster.simulation.plans import RECIPES
-from bitnexus.cluster.simulation.strikes import find_leader, links_of
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.chaos.scenario import Injection
-    from bitnexus.cluster.simulation.machine import Machine
-    from bitnexus.cluster.simulation.network import Link
-    from bitnexus.cluster.simulation.strikes import Stage, Undo
+from bitnexus.cluster.simulation.strikes import Stage, Undo, find_leader, links_of
 
 MISSED_BLOCKS: Final = 6
 """More blocks than the smallest block cache holds."""

@@ -6,32 +6,25 @@ production verification, so callers get the same errors as with LMDB. Only the b
 blocks are damaged. A crash keeps only durable state.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum, unique
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from random import Random
+from typing import Final
 
+from bitnexus.cluster.simulation.events import EventQueue
 from bitnexus.consensus.accounts.results import decisions_in
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.membership.changes import is_internal_block, may_use_reserve
-from bitnexus.storage.chain.memory import MemoryChain
-from bitnexus.storage.chain.rows import StoredParts, header_record
+from bitnexus.consensus.ready import Save
+from bitnexus.storage.chain.memory import MemoryChain, PendingSave
+from bitnexus.storage.chain.rows import StoredBody, StoredParts, header_record
 from bitnexus.storage.errors import NoSpaceError
 from bitnexus.storage.index.recent import Place, id_of, listings_of
 from bitnexus.storage.index.subjects import update_holds
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-    from random import Random
-
-    from bitnexus.cluster.simulation.events import EventQueue
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.ready import Save
-    from bitnexus.storage.chain.memory import PendingSave
-    from bitnexus.storage.chain.rows import StoredBody
 
 SAVE_US: Final = 400
 SLOW_SAVE_US: Final = 150_000

@@ -4,33 +4,28 @@ A repair becomes durable after a short delay, and a crash during that delay lose
 lags and reports each batch after a delay, so a crash can occur before or after a batch.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Final, Protocol
+from random import Random
+from typing import Final, Protocol
 
+from bitnexus.cluster.simulation.disk import SimulatedIndex
 from bitnexus.cluster.simulation.faults import Boundary
 from bitnexus.cluster.simulation.members_watch import Watched
+from bitnexus.cluster.simulation.record import Trace
+from bitnexus.cluster.simulation.watch import Watch
+from bitnexus.consensus.block import Block
+from bitnexus.consensus.messages import AnyMessage, MemberId
 from bitnexus.node.index.batches import apply_through
 from bitnexus.node.index.scrubber import SLICE_BYTES, Scrubber
 from bitnexus.node.member.block_repair import Reread
 from bitnexus.node.member.catchup import serve
 from bitnexus.node.member.channel import Channel
+from bitnexus.node.member.driver import Driver
+from bitnexus.node.member.effects import Effects, RecordedRetry, ServeRequest
 from bitnexus.storage.chain.sealers import check_signed
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from random import Random
-
-    from bitnexus.cluster.simulation.disk import SimulatedIndex
-    from bitnexus.cluster.simulation.record import Trace
-    from bitnexus.cluster.simulation.watch import Watch
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.messages import AnyMessage, MemberId
-    from bitnexus.node.member.driver import Driver
-    from bitnexus.node.member.effects import Effects, RecordedRetry, ServeRequest
 
 IO_US: Final = 2_000
 """The longest duration of a read or a repair."""

@@ -3,21 +3,14 @@
 A meter is created just before its fault begins, and is read just before the fault is undone.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from bitnexus.cluster.chaos.kinds import FaultKind
-from bitnexus.cluster.simulation.strikes import find_leader, select_links, select_machines
+from bitnexus.cluster.chaos.scenario import Injection
+from bitnexus.cluster.simulation.strikes import Stage, find_leader, select_links, select_machines
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.cluster.chaos.scenario import Injection
-    from bitnexus.cluster.simulation.strikes import Stage
-
-    Meter = tuple[str, Callable[[], int]]
-    """The name of an effect, and a function that returns its count so far."""
+type Meter = tuple[str, Callable[[], int]]
+"""The name of an effect, and a function that returns its count so far."""
 
 
 def start_meter(world: Stage, injection: Injection) -> Meter:

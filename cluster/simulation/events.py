@@ -3,16 +3,12 @@
 Events with the same time run in the order in which they were scheduled.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Final
+from random import Random
+from typing import Final
 
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from random import Random
 
 WALL_US: Final = 1_700_000_000_000_000
 """The wall clock time of every machine at the start of a run."""

@@ -5,21 +5,16 @@ faults at full rate would rarely reach deep states ("swarm testing", Groce et al
 profile `swarm` goes further: a seed selects a few of all kinds, and injects them more often.
 """
 
-from __future__ import annotations
-
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum, unique
 from functools import cached_property
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from bitnexus.cluster.chaos.scenario import Injection
 from bitnexus.cluster.simulation.conditions import Conditions, draw_conditions
 from bitnexus.cluster.simulation.limits import SLOWING_LIMITS
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from bitnexus.cluster.chaos.scenario import Injection
 
 MICROS_PER_SECOND: Final = 1_000_000
 WARM_UP_S: Final = 1.0

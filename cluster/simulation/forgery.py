@@ -4,10 +4,9 @@ Raft does not tolerate Byzantine nodes, but a block corrupted by faulty memory m
 kind of forgery violates one rule of `consensus.block.verify_block`.
 """
 
-from __future__ import annotations
-
+from collections.abc import Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from random import Random
 
 import msgspec
 from nacl.signing import SigningKey
@@ -23,10 +22,6 @@ from bitnexus.consensus.block import (
 )
 from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.messages import Append, BlocksReply, Forward, decode_message, encode_message
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from random import Random
 
 WAYS = (
     "history_root",

@@ -1,14 +1,9 @@
 """Saves the simulated members the cost of verifying signatures that their own process has made."""
 
-from __future__ import annotations
-
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from nacl import bindings
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 @contextmanager

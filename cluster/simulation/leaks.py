@@ -5,25 +5,19 @@ The members of a run stay far below their production limits, so no client would 
 
 # ruff: noqa: SLF001 - a leak shows only in private state
 
-from __future__ import annotations
-
 import sys
 from collections import Counter, deque
-from typing import TYPE_CHECKING, Final
+from collections.abc import Container, Iterable, Iterator
+from typing import Final
 
-from bitnexus.node.member.pending_submissions import Submission
+from bitnexus.cluster.simulation.machine import Machine
+from bitnexus.consensus.log import Log
+from bitnexus.node.member.intake import Intake
+from bitnexus.node.member.pending_submissions import PendingSubmissions, Submission
 from bitnexus.storage.index.recent import ids_of
 
-if TYPE_CHECKING:
-    from collections.abc import Container, Iterable, Iterator
-
-    from bitnexus.cluster.simulation.machine import Machine
-    from bitnexus.consensus.log import Log
-    from bitnexus.node.member.intake import Intake
-    from bitnexus.node.member.pending_submissions import PendingSubmissions
-
-    Count = tuple[str, int, int]
-    """The name of a counter, its value, and the value that its collection gives."""
+type Count = tuple[str, int, int]
+"""The name of a counter, its value, and the value that its collection gives."""
 
 OWNERS: Final = ("bitnexus.consensus.", "bitnexus.node.member.")
 _COLLECTIONS: Final = (dict, set, list, deque)

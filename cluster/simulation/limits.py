@@ -3,16 +3,12 @@
 Small limits let a few simulated requests reach the code that real nodes run only under load.
 """
 
-from __future__ import annotations
-
 import sys
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING, Final
+from random import Random
+from typing import Final
 from unittest import mock
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-    from random import Random
 
 MODULES: Final = (
     "bitnexus.node.member.",

@@ -7,50 +7,45 @@ while its disk and its peers continue, and processes the queued events when it r
 pause of only the event loop, during which a leader still repeats its heartbeats.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
+
+from nacl.signing import SigningKey
 
 from bitnexus.cluster.checker.bank_decoding import decode_recorded
 from bitnexus.cluster.simulation.disk import Disk
 from bitnexus.cluster.simulation.disk_reads import DiskReads
-from bitnexus.cluster.simulation.events import Clock, Timers
-from bitnexus.cluster.simulation.faults import KIND_OF, Boundary
-from bitnexus.cluster.simulation.record import describe, describe_save
-from bitnexus.consensus.block import Sealer
+from bitnexus.cluster.simulation.events import Clock, EventQueue, Timers
+from bitnexus.cluster.simulation.faults import KIND_OF, Boundary, Scenario
+from bitnexus.cluster.simulation.network import Network
+from bitnexus.cluster.simulation.record import Trace, describe, describe_save
+from bitnexus.cluster.simulation.watch import Watch
+from bitnexus.consensus.block import Block, Sealer
 from bitnexus.consensus.decisions import is_decision
 from bitnexus.consensus.leadership import RaftConfig
-from bitnexus.consensus.messages import AppendReply, HeartbeatReply, decode_message, encode_message
+from bitnexus.consensus.log import Log
+from bitnexus.consensus.membership.members import Member
+from bitnexus.consensus.messages import (
+    AnyMessage,
+    AppendReply,
+    HeartbeatReply,
+    MemberId,
+    decode_message,
+    encode_message,
+)
 from bitnexus.consensus.raft import Raft
+from bitnexus.consensus.ready import Save
 from bitnexus.node.member.admission import Admission
+from bitnexus.node.member.channel import Channel
 from bitnexus.node.member.driver import Driver
-from bitnexus.node.member.effects import Envelope
+from bitnexus.node.member.effects import Effects, Envelope
+from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.replica import Replica
-from bitnexus.storage.errors import DamagedBlockError
+from bitnexus.storage.errors import DamagedBlockError, NoSpaceError, StorageError
 from bitnexus.storage.index.recent import Lookup, RecentIndex
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from nacl.signing import SigningKey
-
-    from bitnexus.cluster.simulation.events import EventQueue
-    from bitnexus.cluster.simulation.faults import Scenario
-    from bitnexus.cluster.simulation.network import Network
-    from bitnexus.cluster.simulation.record import Trace
-    from bitnexus.cluster.simulation.watch import Watch
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.log import Log
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.consensus.messages import AnyMessage, MemberId
-    from bitnexus.consensus.ready import Save
-    from bitnexus.node.member.channel import Channel
-    from bitnexus.node.member.effects import Effects
-    from bitnexus.node.member.mempool import QueueLimits
-    from bitnexus.storage.errors import NoSpaceError, StorageError
 
 BUSY: Final = 0.15
 """The probability that the next event-loop iteration is delayed, by up to `TURN_US`."""

@@ -6,27 +6,21 @@ match. Changes must be made one at a time, only after a commit in the leader's o
 affect one member, and must not reuse a key. A violation raises AssertionError.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import msgspec
 
-from bitnexus.consensus.block import decode_transaction
+from bitnexus.cluster.simulation.disk import SimulatedChain
+from bitnexus.cluster.simulation.events import Clock
+from bitnexus.cluster.simulation.record import Trace
+from bitnexus.consensus.block import Block, decode_transaction
 from bitnexus.consensus.decisions import is_decision
+from bitnexus.consensus.log import Log
 from bitnexus.consensus.membership.members import Member, genesis_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from bitnexus.cluster.simulation.disk import SimulatedChain
-    from bitnexus.cluster.simulation.events import Clock
-    from bitnexus.cluster.simulation.record import Trace
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.log import Log
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.node.member.replica import Replica
+from bitnexus.consensus.messages import MemberId
+from bitnexus.node.member.replica import Replica
 
 
 class Watched(Protocol):

@@ -4,22 +4,16 @@ Without faults, each channel preserves order, as TCP does. Cuts may overlap, and
 its last cut ends. The run's `Conditions` set the round trip and the bandwidth.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from bitnexus.cluster.simulation.events import EventQueue
-    from bitnexus.cluster.simulation.faults import Scenario
-    from bitnexus.cluster.simulation.record import Trace
-    from bitnexus.node.member.channel import Channel
+from bitnexus.cluster.simulation.events import EventQueue
+from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario, SimulatedFault
+from bitnexus.cluster.simulation.record import Trace
+from bitnexus.node.member.channel import Channel
 
 MIN_DELAY_US: Final = 100
 JITTER_US: Final = 400
@@ -33,7 +27,7 @@ LONGEST_QUEUE_US: Final = 1_000_000
 NEAR: Final = 0.25
 """The share of pairs of machines whose round trip is a tenth of the run's round trip."""
 
-Link = tuple[int, int]
+type Link = tuple[int, int]
 
 
 @dataclass(slots=True)

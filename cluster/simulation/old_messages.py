@@ -5,18 +5,13 @@ most likely to be mistaken for a new reply at the same position. The nth old mes
 a peer therefore arrives just before the nth new message of that kind.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.simulation.faults import SimulatedFault
-from bitnexus.consensus.messages import decode_message
+from bitnexus.cluster.simulation.machine import Cluster, Machine
+from bitnexus.consensus.messages import MemberId, decode_message
 
-if TYPE_CHECKING:
-    from bitnexus.cluster.simulation.machine import Cluster, Machine
-    from bitnexus.consensus.messages import MemberId
-
-    Received = dict[tuple[MemberId, type], list[bytes]]
+type Received = dict[tuple[MemberId, type], list[bytes]]
 
 REMEMBERED: Final = 8
 """The number of a process's first messages that are kept, for each peer and kind."""

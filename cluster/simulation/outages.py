@@ -4,23 +4,17 @@ Random faults last a few seconds, so the delays of retries stay short. An outage
 while accepted writes and a damaged block wait. It costs little CPU time, because no client runs.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.simulation.disk import DiskFullness
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
 from bitnexus.cluster.simulation.limits import reduce_limits
-from bitnexus.cluster.simulation.strikes import POLL_US, find_leader, links_of
+from bitnexus.cluster.simulation.machine import Machine
+from bitnexus.cluster.simulation.strikes import POLL_US, Stage, find_leader, links_of
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.storage.errors import DamagedBlockError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from bitnexus.cluster.simulation.machine import Machine
-    from bitnexus.cluster.simulation.strikes import Stage
 
 OUTAGE_S: Final = (30, 50)
 NOTICED_US: Final = 2 * MICROS_PER_SECOND

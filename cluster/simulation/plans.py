@@ -4,22 +4,17 @@ Each kind of random fault has its own random stream, so excluding one kind does 
 faults of the others. `campaign.shrink` depends on that.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple
+from random import Random
+from typing import Final, NamedTuple
 
 import msgspec
 
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.scenario import ACCOUNT_KINDS, Injection, plan
+from bitnexus.cluster.chaos.scenario import Scenario as ScenarioFile
 from bitnexus.cluster.simulation.faults import Scenario, SimulatedFault
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-    from random import Random
-
-    from bitnexus.cluster.chaos.scenario import Scenario as ScenarioFile
 
 MAX_CLIENTS: Final = 12
 """The maximum number of clients. More clients slow a run down without finding more bugs."""

@@ -14,21 +14,23 @@ A round for reads may omit voters. It must ask a majority, and prefer the voters
 the newest round. If it stays unconfirmed for a few round trips, a round to all voters must follow.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from bitnexus.cluster.simulation.events import EventQueue
+from bitnexus.cluster.simulation.members_watch import MembersWatch, Watched
+from bitnexus.cluster.simulation.record import Trace
 from bitnexus.consensus.leadership import NO_REPLY
-from bitnexus.consensus.messages import Heartbeat, HeartbeatReply, ReadReply, ReadRequest
+from bitnexus.consensus.messages import (
+    AnyMessage,
+    Heartbeat,
+    HeartbeatReply,
+    MemberId,
+    ReadReply,
+    ReadRequest,
+)
 from bitnexus.consensus.ready import Role
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.simulation.events import EventQueue
-    from bitnexus.cluster.simulation.members_watch import MembersWatch, Watched
-    from bitnexus.cluster.simulation.record import Trace
-    from bitnexus.consensus.messages import AnyMessage, MemberId
 
 ROUND_TRIPS: Final = 4
 TIMER_US: Final = 10_000

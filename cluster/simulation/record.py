@@ -3,16 +3,12 @@
 Equal hashes identify identical runs. The log has a line per event and a column per node.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
+from collections.abc import Callable, Iterator
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from bitnexus.consensus.ready import Save
+from bitnexus.consensus.ready import Save
 
 MAX_LINES: Final = 100_000
 """The number of trace lines kept. The last lines are kept, because they show the violation."""

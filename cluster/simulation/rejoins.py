@@ -6,15 +6,11 @@ for a node that reaches no member because all of them have moved. The operator d
 a node that has missed a change, so any other stall is a violation.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND
+from bitnexus.cluster.simulation.machine import Cluster, Machine
 from bitnexus.node.runtime.monitors.members_watch import ALARM_S
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.simulation.machine import Cluster, Machine
 
 POLL_US: Final = 250_000
 REJOIN_S: Final = int(ALARM_S) + 1

@@ -1,17 +1,12 @@
 """Describes the state of the nodes for the message of a liveness failure."""
 
-from __future__ import annotations
+from collections import Counter
+from collections.abc import Callable, Iterable
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from collections import Counter
-    from collections.abc import Callable, Iterable
-
-    from bitnexus.cluster.simulation.machine import Machine
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.consensus.progress import Progress
-    from bitnexus.consensus.raft import Raft
+from bitnexus.cluster.simulation.machine import Machine
+from bitnexus.consensus.messages import MemberId
+from bitnexus.consensus.progress import Progress
+from bitnexus.consensus.raft import Raft
 
 
 def describe_nodes(machines: Iterable[Machine]) -> str:

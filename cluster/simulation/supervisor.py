@@ -1,15 +1,11 @@
 """Restarts crashed machines, and notifies their peers of lost and restored connections."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.simulation.machine import Cluster, Machine
+from bitnexus.cluster.simulation.machine import Cluster, Machine
 
 MIN_RESTART_US: Final = 20_000
 DISCONNECT_US: Final = 2_000

@@ -5,20 +5,14 @@ starves. Sparse traffic finds a timer that each new request restarts. Dense traf
 a round in which new requests overtake an old request.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.simulation.events import Timers
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
-from bitnexus.cluster.simulation.strikes import RESET_US, find_leader, links_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from bitnexus.cluster.simulation.machine import Machine
-    from bitnexus.cluster.simulation.strikes import Stage
+from bitnexus.cluster.simulation.machine import Machine
+from bitnexus.cluster.simulation.strikes import RESET_US, Stage, find_leader, links_of
 
 SPARSE_GAP_US: Final = 200_000
 """Shorter than the timeout of any request."""

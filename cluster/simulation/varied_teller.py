@@ -4,21 +4,15 @@ Bugs in arithmetic show at the limits of integer types and of an account's funds
 feature show if a run uses that feature much more often than an even mix would.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Mapping
+from fractions import Fraction
+from random import Random
+from typing import Any, Final
 
 from bitnexus.cluster.chaos.clients.payment_teller import PaymentTeller, linked
-from bitnexus.cluster.chaos.clients.teller import CUSTOMERS, postings_between
+from bitnexus.cluster.chaos.clients.teller import CUSTOMERS, BankRequest, postings_between
+from bitnexus.cluster.checker.bank_model import Account
 from bitnexus.consensus.accounts.amounts import UNITS_LIMIT, canonical_amount, format_units
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from fractions import Fraction
-    from random import Random
-
-    from bitnexus.cluster.chaos.clients.teller import BankRequest
-    from bitnexus.cluster.checker.bank_model import Account
 
 EURO_DECIMALS: Final = 2
 LIMITS: Final = (1, 2**31, 2**32, 2**53, 2**63, 2**64, 10**19, 2**96, UNITS_LIMIT // 2, UNITS_LIMIT)

@@ -8,12 +8,12 @@ no member may leak memory (`leaks.py`). Some runs add a long outage (`outages.py
 invariant or an exception in the production code ends the run as a violation.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Final
+from random import Random
+from typing import Final
 
 from nacl.signing import SigningKey
 
@@ -26,12 +26,18 @@ from bitnexus.cluster.simulation.bank_clients import BankClients, MixedClients, 
 from bitnexus.cluster.simulation.clients import Clients
 from bitnexus.cluster.simulation.deposed_leader import depose_healthy_leader
 from bitnexus.cluster.simulation.events import WALL_US, EventQueue
-from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, REACHES_MEMBERS, SimulatedFault
+from bitnexus.cluster.simulation.faults import (
+    MICROS_PER_SECOND,
+    REACHES_MEMBERS,
+    Scenario,
+    SimulatedFault,
+)
 from bitnexus.cluster.simulation.forgery import forge_blocks, shorten_append, spoil_forward
 from bitnexus.cluster.simulation.known_signatures import remember_signatures
 from bitnexus.cluster.simulation.leaks import check_counters, leftovers
 from bitnexus.cluster.simulation.limits import reduce_limits
 from bitnexus.cluster.simulation.machine import Machine
+from bitnexus.cluster.simulation.members_watch import Watched
 from bitnexus.cluster.simulation.nemesis import Nemesis
 from bitnexus.cluster.simulation.network import Network
 from bitnexus.cluster.simulation.old_messages import OldMessages
@@ -43,25 +49,16 @@ from bitnexus.cluster.simulation.stuck import describe_nodes
 from bitnexus.cluster.simulation.traffic import dense_traffic, sparse_traffic
 from bitnexus.cluster.simulation.watch import Watch
 from bitnexus.consensus.accounts.operations import PAYMENTS_FORMAT
-from bitnexus.consensus.block import transaction_id
+from bitnexus.consensus.block import Block, transaction_id
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
-from bitnexus.consensus.messages import Forward, decode_message
+from bitnexus.consensus.messages import Forward, MemberId, decode_message
+from bitnexus.node.member.channel import Channel
 from bitnexus.node.member.expiries import SLICE_US, TIME_PER_WORK
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.storage.errors import StorageError
 from bitnexus.storage.index.subjects import ACCOUNT
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from random import Random
-
-    from bitnexus.cluster.simulation.faults import Scenario
-    from bitnexus.cluster.simulation.members_watch import Watched
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.node.member.channel import Channel
-
-    Alter = Callable[[bytes, SigningKey, Random], bytes | None]
+type Alter = Callable[[bytes, SigningKey, Random], bytes | None]
 
 WORKLOADS: Final = {
     "records": Clients,

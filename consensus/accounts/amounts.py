@@ -5,8 +5,6 @@ on any account. An account counts in *units* of its last decimal, so 19.90 EUR i
 Amounts of accounts with different decimals are compared in *atoms*, the units of the 18th decimal.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Final

@@ -4,9 +4,8 @@ Each check raises `Declined` for the first account that fails it. All arithmetic
 (`amounts.py`).
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, Protocol
+from collections.abc import Iterable, Sequence
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 
@@ -17,20 +16,20 @@ from bitnexus.consensus.accounts.amounts import (
     format_units,
     to_units,
 )
-from bitnexus.consensus.accounts.operations import Posting, Signature
-from bitnexus.consensus.accounts.results import DeclineFacts, DeclineReason
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from bitnexus.consensus.accounts.operations import Operation
-    from bitnexus.consensus.accounts.results import AccountState, Decision, StatusChange
+from bitnexus.consensus.accounts.operations import Operation, Posting, Signature
+from bitnexus.consensus.accounts.results import (
+    AccountState,
+    Decision,
+    DeclineFacts,
+    DeclineReason,
+    StatusChange,
+)
 
 MICROS_PER_SECOND: Final = 1_000_000
 ASSUMED_SIGNATURES: Final = (Signature(b"", b""),)
 """Satisfies the keys of every account in a dry run. No valid operation has these signatures."""
 
-Changes = list[tuple["AccountState", int]]
+type Changes = list[tuple[AccountState, int]]
 """Accounts with their net change in units. A negative change is a debit."""
 
 

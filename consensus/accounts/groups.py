@@ -6,19 +6,19 @@ overlay of the books, which is discarded if one member is declined. A single ope
 one, with the same limits on its size.
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from bitnexus.consensus.accounts import rules
-from bitnexus.consensus.accounts.checks import ASSUMED_SIGNATURES, Declined
+from bitnexus.consensus.accounts.checks import ASSUMED_SIGNATURES, Books, Declined
 from bitnexus.consensus.accounts.operations import (
     MAX_GROUP_OPERATIONS,
     Expire,
     GroupSlot,
+    Operation,
     RecordTerms,
     check_size,
     decode_operation,
@@ -30,19 +30,13 @@ from bitnexus.consensus.accounts.results import (
     Decision,
     DeclineReason,
     PeriodLock,
+    Result,
     StatusChange,
     encode_result,
 )
 from bitnexus.consensus.accounts.work import SKIPPED_BYTES_PER_US, accounts_named, work_us
 from bitnexus.consensus.decisions import ACCEPTED, EFFECTIVE, ITEMIZED, OPERATION_MARK
 from bitnexus.consensus.payload import ENCODER, InvalidTransactionError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.accounts.checks import Books
-    from bitnexus.consensus.accounts.operations import Operation
-    from bitnexus.consensus.accounts.results import Result
 
 DOMAIN_TAG: Final = b"bitnexus-group/1\n"
 MAX_GROUP_BYTES: Final = 256 << 10

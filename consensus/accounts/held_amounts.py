@@ -1,7 +1,5 @@
 """The rule for held amounts by booking date, which reports and the verifier share."""
 
-from __future__ import annotations
-
 
 def held_change(booked: int, change: int) -> int:
     """Return how much an entry changes an account's held amount in booking order.

@@ -4,19 +4,21 @@ Rights, budgets, dry runs and the disclosures of proofs use these lists. A new f
 account must be added to `parties_of`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from bitnexus.consensus.accounts.amounts import to_atoms
-from bitnexus.consensus.accounts.operations import Increase, Open, TransferTerms, Update, payers_of
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.accounts.operations import FollowUp, Operation
-    from bitnexus.consensus.accounts.results import Decision
+from bitnexus.consensus.accounts.operations import (
+    FollowUp,
+    Increase,
+    Open,
+    Operation,
+    TransferTerms,
+    Update,
+    payers_of,
+)
+from bitnexus.consensus.accounts.results import Decision
 
 
 class Parties(msgspec.Struct, frozen=True, gc=False):

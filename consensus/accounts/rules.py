@@ -9,10 +9,9 @@ This module has the rules of accounts, transfers and period locks. `sources.py` 
 several accounts, `follow_ups.py` changes earlier transfers, and `groups.py` combines operations.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterable, Sequence
 from datetime import date, timedelta
-from typing import TYPE_CHECKING, Final, assert_never
+from typing import Final, assert_never
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -23,7 +22,7 @@ from bitnexus.consensus.accounts.amounts import (
     to_atoms,
     to_units,
 )
-from bitnexus.consensus.accounts.checks import MICROS_PER_SECOND, Declined
+from bitnexus.consensus.accounts.checks import MICROS_PER_SECOND, Books, Declined
 from bitnexus.consensus.accounts.operations import (
     Capture,
     Condition,
@@ -32,6 +31,7 @@ from bitnexus.consensus.accounts.operations import (
     LockPeriod,
     Movement,
     Open,
+    Operation,
     Posting,
     Record,
     Reverse,
@@ -45,16 +45,10 @@ from bitnexus.consensus.accounts.results import (
     Controls,
     DeclineReason,
     PeriodLock,
+    Result,
     StatusChange,
     TransferStatus,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from bitnexus.consensus.accounts.checks import Books
-    from bitnexus.consensus.accounts.operations import Operation
-    from bitnexus.consensus.accounts.results import Result
 
 _EPOCH: Final = date(1970, 1, 1)
 _MICROS_PER_DAY: Final = 86_400 * MICROS_PER_SECOND

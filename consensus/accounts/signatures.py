@@ -5,12 +5,13 @@ with the terms `Record`, and its content is the plain record. The rules (`rules.
 keys of an operation's signatures, so every caller of the rules must verify the signatures first.
 """
 
-from __future__ import annotations
-
+from collections.abc import Collection, Iterable
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
+lazy import nacl.bindings
+lazy import nacl.exceptions
 
 from bitnexus.consensus.accounts.operations import Record, Signature, check_operation
 from bitnexus.consensus.decisions import (
@@ -20,9 +21,6 @@ from bitnexus.consensus.decisions import (
     is_decision,
 )
 from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER, InvalidTransactionError
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
 
 DOMAIN_TAG: Final = b"bitnexus-transaction/1\n"
 
@@ -85,9 +83,6 @@ def with_signatures(raw: bytes, signatures: Iterable[Signature]) -> bytes:
 
 def verify_signatures(cluster_id: bytes, raw: bytes) -> int:
     """Verify a transaction's signatures and count them. Raises InvalidTransactionError."""
-    import nacl.bindings  # slow to import, and most clients never need it
-    import nacl.exceptions
-
     envelope = _decode(raw)
     message = _message(cluster_id, envelope)
     for one in envelope.signatures:

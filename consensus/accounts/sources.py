@@ -4,21 +4,13 @@ The arithmetic is in *steps*: the units of the listed account that has the fewes
 share is therefore exact in every listed account.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
 from bitnexus.consensus.accounts import checks
 from bitnexus.consensus.accounts.amounts import format_units
-from bitnexus.consensus.accounts.checks import Declined
-from bitnexus.consensus.accounts.results import DeclineReason
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.accounts.checks import Books, Changes
-    from bitnexus.consensus.accounts.operations import Draw
-    from bitnexus.consensus.accounts.results import AccountState
+from bitnexus.consensus.accounts.checks import Books, Changes, Declined
+from bitnexus.consensus.accounts.operations import Draw
+from bitnexus.consensus.accounts.results import AccountState, DeclineReason
 
 
 def parties(draw: Draw, books: Books) -> Changes:

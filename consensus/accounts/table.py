@@ -5,17 +5,13 @@ no Python objects, needs half the memory and grows without a long pause. `Python
 counterpart without the library. Neither can remove an account, and neither is thread-safe.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterator, Sequence
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from bitnexus.consensus.accounts.results import count_plain, decode_account, states_in
 from bitnexus.consensus.compiled import TABLE_LIBRARY, Output, Table, packed
 from bitnexus.consensus.payload import DECODE_ERRORS
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
 
 CHUNK_BYTES: Final = 1 << 20
 """The size limit of a chunk, which is a sequence of states that are each a msgpack `bin 32`."""

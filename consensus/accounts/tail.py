@@ -4,32 +4,29 @@ The tail is a cache of the log. Before each use it is compared with the log by b
 rebuilt from the blocks' results if they differ. A truncation therefore needs no undo records.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from collections.abc import Sequence
+from typing import Final, NamedTuple, Protocol
 from uuid import UUID
 
 from bitnexus.consensus.accounts.blocks import BlockChanges, ChainBooks, DecisionCheck, unique_ids
 from bitnexus.consensus.accounts.results import (
+    AccountState,
+    Decision,
+    PeriodLock,
+    StatusChange,
     count_plain,
     decode_account,
     decode_decision,
 )
 from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.accounts.work import Budget
-from bitnexus.consensus.block import InvalidBlockError, Rule
+from bitnexus.consensus.block import Block, InvalidBlockError, Rule
 from bitnexus.consensus.decisions import EFFECTIVE, decode_stored, has_decisions
 from bitnexus.consensus.fast_codec import are_plain
+from bitnexus.consensus.log import Log
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import check_transaction, transaction_ids
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.accounts.results import AccountState, Decision, PeriodLock, StatusChange
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.log import Log
 
 _SPARE_ACCOUNTS: Final = 20_000
 """About this many accounts of applied blocks stay in the tail, because removing one is slow."""

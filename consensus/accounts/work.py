@@ -5,15 +5,11 @@ and is not measured, so a simulated run is repeatable. It never affects a verdic
 a block. It determines only where a leader ends a block and where a follower pauses.
 """
 
-from __future__ import annotations
-
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from bitnexus.consensus.accounts.operations import Operation
 from bitnexus.consensus.accounts.parties import parties_of
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.accounts.operations import Operation
 
 OPERATION_US: Final = 35
 """Validating and deciding an operation in Python, without its postings and its payload."""

@@ -10,12 +10,11 @@ From chain format 2 on, such a block can also register the recovery key. That ke
 member, and can seal only a block that replaces all members with one new member.
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum, unique
 from functools import cached_property
-from typing import TYPE_CHECKING, ClassVar, Final, assert_never
+from typing import ClassVar, Final, assert_never
 
 import msgspec
 from nacl.bindings import crypto_core_ed25519_is_valid_point
@@ -23,6 +22,7 @@ from nacl.bindings import crypto_core_ed25519_is_valid_point
 from bitnexus.consensus.block import (
     HASH_BYTES,
     TRANSACTION_ID_BYTES,
+    Block,
     InvalidBlockError,
     InvalidTransactionError,
     Rule,
@@ -34,18 +34,13 @@ from bitnexus.consensus.block import (
 )
 from bitnexus.consensus.membership.members import (
     CLUSTER_USER_ID,
+    Genesis,
     GenesisError,
     Member,
     check_members,
 )
 from bitnexus.consensus.membership.rules import ChangeError, ChangeRefusal
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.members import Genesis
-    from bitnexus.consensus.messages import MemberId
+from bitnexus.consensus.messages import MemberId
 
 __all__ = [
     "MEMBERSHIP_KIND",

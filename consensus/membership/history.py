@@ -5,12 +5,17 @@ committed" (Ongaro's dissertation, §4.1). If that block is truncated, the previ
 applies again, so the history grows and shrinks with the log.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.consensus.block import FORMAT_VERSION, InvalidBlockError, Rule, is_format_switch
+from bitnexus.consensus.block import (
+    FORMAT_VERSION,
+    Block,
+    InvalidBlockError,
+    Rule,
+    is_format_switch,
+)
 from bitnexus.consensus.membership.changes import (
     Change,
     ChangeError,
@@ -24,14 +29,8 @@ from bitnexus.consensus.membership.changes import (
     is_membership_change,
     recorded_change,
 )
-from bitnexus.consensus.membership.members import genesis_of, without_sign
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.consensus.messages import MemberId
+from bitnexus.consensus.membership.members import Member, genesis_of, without_sign
+from bitnexus.consensus.messages import MemberId
 
 RECOVERY_KEY_FORMAT: Final = 2
 """The first chain format in which a recovery key can be registered."""

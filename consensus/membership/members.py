@@ -5,14 +5,12 @@ alone, and its hash is the cluster id. The file is therefore enough to rebuild b
 the whole chain.
 """
 
-from __future__ import annotations
-
 import json
 import re
+from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from ipaddress import AddressValueError, IPv6Address
-from typing import TYPE_CHECKING
 
 import msgspec
 from nacl.bindings import crypto_core_ed25519_is_valid_point
@@ -37,9 +35,6 @@ from bitnexus.consensus.errors import PicklableError
 from bitnexus.consensus.membership.rules import MAX_ADDRESS_BYTES
 from bitnexus.consensus.merkle import EMPTY_ROOT, transactions_root
 from bitnexus.consensus.transaction import CLUSTER_USER_ID as CLUSTER_USER_ID  # noqa: PLC0414 - exported here
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 MAX_MEMBERS = 9
 GENESIS_KIND = "genesis"

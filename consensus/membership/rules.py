@@ -1,7 +1,5 @@
 """The reasons for refusing a membership change, as reported to clients."""
 
-from __future__ import annotations
-
 from enum import StrEnum, unique
 from typing import Final
 

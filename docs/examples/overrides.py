@@ -12,7 +12,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-Json = dict[str, Any]
+type Json = dict[str, Any]
 TOKENS_FORMAT = 4
 CONTROLS = ("keys", "threshold", "floor", "ceiling", "frozen", "closed")
 

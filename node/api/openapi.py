@@ -1,19 +1,18 @@
 """Generates the OpenAPI 3.1 document from the route table and the structs in `shapes`."""
 
-from __future__ import annotations
-
 import inspect
 import json
+from collections.abc import Mapping, Sequence
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final, get_args
+from typing import Any, Final, get_args
 
 import msgspec
 
 from bitnexus.consensus.membership.rules import ChangeRefusal
-from bitnexus.node.api.messages.query import ChoiceParam, IntParam, KeyedParam, TextParam
+from bitnexus.node.api.messages.query import ChoiceParam, IntParam, KeyedParam, Parameter, TextParam
 from bitnexus.node.api.messages.reply import JSON
 from bitnexus.node.api.route_notes import ROUTE_NOTES
-from bitnexus.node.api.routes import error_response
+from bitnexus.node.api.routes import ResponseSpec, Route, error_response
 from bitnexus.node.api.webhook_shapes import WEBHOOKS
 from bitnexus.node.protocol.account_shapes import ListedResult, TransferResult
 from bitnexus.node.protocol.account_types import (
@@ -25,12 +24,6 @@ from bitnexus.node.protocol.account_types import (
 )
 from bitnexus.node.protocol.shapes import BatchEntry, FilteredBlock, Problem
 from bitnexus.node.protocol.token_types import TOKEN_REFUSALS
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from bitnexus.node.api.messages.query import Parameter
-    from bitnexus.node.api.routes import ResponseSpec, Route
 
 _REF_TEMPLATE: Final = "#/components/schemas/{name}"
 _RETRY_STATUSES: Final = frozenset({429, 503, 507})

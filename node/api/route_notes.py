@@ -1,7 +1,5 @@
 """The limits and special cases of single routes, for their descriptions in the OpenAPI document."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _NAME_SCAN: Final = "One request scans at most 10,000 names."

@@ -1,7 +1,5 @@
 """The bodies of the webhooks that `bitnexus relay` sends, for the OpenAPI document."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 from msgspec import UNSET, Meta, UnsetType

@@ -1,29 +1,26 @@
 """Builds the pages of the account tree. The work per page does not depend on the ledger's size."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.node.books.account_reads import BALANCES_BYTES, is_locked
+from bitnexus.node.books.account_reads import BALANCES_BYTES, AccountReader, is_locked
+from bitnexus.node.books.account_views import Scope
 from bitnexus.node.books.group_sums import (
     LARGE_ACCOUNTS,
     STEP_ACCOUNTS,
+    Counted,
+    FindNames,
     GroupSums,
+    Period,
     ScanUnfinishedError,
+    Sums,
     count_of,
     summed,
 )
 from bitnexus.node.books.read_budget import ReadBudget
-from bitnexus.node.protocol.tree_types import TreePage, TreeRow
-
-if TYPE_CHECKING:
-    from bitnexus.node.books.account_reads import AccountReader
-    from bitnexus.node.books.account_views import Scope
-    from bitnexus.node.books.group_sums import Counted, FindNames, Period, Sums
-    from bitnexus.node.protocol.tree_types import TreeSum
+from bitnexus.node.protocol.tree_types import TreePage, TreeRow, TreeSum
 
 PAGE_READS: Final = 5_000
 """A request ends after reading about this many accounts."""

@@ -1,32 +1,26 @@
 """Lists the transfers of several accounts by merging their entries in the index."""
 
-from __future__ import annotations
-
 from bisect import insort
 from collections import Counter
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from bitnexus.node.books.decision_reads import READ_AHEAD_BYTES, STEP_ROWS
+from bitnexus.node.books.account_views import Recorded, Scope
+from bitnexus.node.books.decision_reads import READ_AHEAD_BYTES, STEP_ROWS, DecisionReader
 from bitnexus.node.books.decision_sets import in_sets
 from bitnexus.node.books.read_budget import (
     ENTRY_BYTES,
+    Encoded,
     charge,
     charged_bytes,
     refund_to,
     search_budget,
 )
+from bitnexus.node.books.transfer_filter import TransferFilter
+from bitnexus.node.books.transfer_reads import Selected, TransferReader
+from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.subjects import ACCOUNT
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Sequence
-
-    from bitnexus.node.books.account_views import Recorded, Scope
-    from bitnexus.node.books.decision_reads import DecisionReader
-    from bitnexus.node.books.read_budget import Encoded
-    from bitnexus.node.books.transfer_filter import TransferFilter
-    from bitnexus.node.books.transfer_reads import Selected, TransferReader
-    from bitnexus.storage.index.recent import Place
 
 MAX_MERGED_ACCOUNTS: Final = 1_000
 """Every page looks up each account once."""

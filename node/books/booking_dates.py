@@ -7,24 +7,19 @@ The days sum the recorded changes of the held amount. These differ from the chan
 only for a hold whose entries are dated out of order, so a read corrects the entries of such holds.
 """
 
-from __future__ import annotations
-
 import asyncio
 from array import array
 from bisect import bisect_left, insort
 from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, MutableSequence
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from bitnexus.consensus.accounts.held_amounts import held_change
+from bitnexus.consensus.accounts.results import AccountState
 from bitnexus.storage.index.recent import MAX_POSITION, POSITION_BITS, Place
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, MutableSequence
-
-    from bitnexus.consensus.accounts.results import AccountState
 
 CACHED_BYTES: Final = 64 << 20
 """The size of all cached orders. The order in use stays cached even if it is larger."""

@@ -3,18 +3,14 @@
 The library may leave any decision to `transfer_view` or `entry_view`, which define the result.
 """
 
-from __future__ import annotations
-
 from array import array
+from collections.abc import Iterable, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from bitnexus.consensus.compiled import LIBRARY, Output, packed
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
 
 GAP: Final = b"\0"
 """Marks a missing value in a template. JSON never contains this byte."""

@@ -1,29 +1,29 @@
 """Explains how a request differs from the operation that is recorded with its id."""
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from msgspec.structs import asdict
 
-from bitnexus.consensus.accounts.operations import Open, TransferTerms, Update, decode_operation
+from bitnexus.consensus.accounts.operations import (
+    Open,
+    Operation,
+    TransferTerms,
+    Update,
+    decode_operation,
+)
+from bitnexus.consensus.accounts.results import Decision
+from bitnexus.node.books.account_reads import AccountReader
 from bitnexus.node.books.read_budget import ENTRY_BYTES, charge, search_budget
+from bitnexus.node.keys.access import ApiClient
 from bitnexus.node.member.build_outcome import CONFLICT_ADVICE
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import LedgerError, Refusal, RefusalReason
 from bitnexus.node.protocol.rights import Right
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.recent import id_of
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.accounts.operations import Operation
-    from bitnexus.consensus.accounts.results import Decision
-    from bitnexus.node.books.account_reads import AccountReader
-    from bitnexus.node.keys.access import ApiClient
 
 _DECLINED_ADVICE: Final = (
     "That operation changed nothing, but its id stays used. Send this operation with a new id"

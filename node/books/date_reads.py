@@ -4,16 +4,16 @@ The scan runs in short steps, and the index is tried again after each step. A re
 as soon as either of the two has reached its block.
 """
 
-from __future__ import annotations
-
 import math
 import time
-from contextlib import AsyncExitStack, aclosing
-from typing import TYPE_CHECKING, Final, TypeVar
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing
+from typing import Final
 
 import msgspec
 
 from bitnexus.consensus.accounts.operations import LockPeriod
+from bitnexus.consensus.accounts.results import AccountState
 from bitnexus.node.books.booking_dates import (
     DateOrder,
     DateOrders,
@@ -22,30 +22,21 @@ from bitnexus.node.books.booking_dates import (
     Extremes,
     Position,
 )
-from bitnexus.node.books.decision_reads import state_in
+from bitnexus.node.books.decision_reads import DecisionReader, state_in
 from bitnexus.node.books.read_budget import ENTRY_BYTES, charge
-from bitnexus.node.index.date_messages import ReadOverriddenLock, ReadPage, ReadTotals
+from bitnexus.node.index.date_handle import DateIndexer
+from bitnexus.node.index.date_messages import Read, ReadOverriddenLock, ReadPage, ReadTotals
 from bitnexus.storage.dates.closings import Closings
 from bitnexus.storage.dates.index import LAST_DAY, day_number, day_text
 from bitnexus.storage.dates.tree import Key, Totals
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.subjects import ACCOUNT, LOCKS
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from contextlib import AbstractAsyncContextManager
-
-    from bitnexus.consensus.accounts.results import AccountState
-    from bitnexus.node.books.decision_reads import DecisionReader
-    from bitnexus.node.index.date_handle import DateIndexer
-    from bitnexus.node.index.date_messages import Read
-
 STEP_ENTRIES: Final = 1_000
 _STEP_ACCOUNTS: Final = 100
 PLACES: Final = msgspec.json.Decoder(list[Place] | None)
 _TOTALS: Final = msgspec.json.Decoder(list[list[Totals] | None] | None)
 _PAGE: Final = msgspec.json.Decoder(list[tuple[Key, int, int]] | None)
-_Result = TypeVar("_Result")
 
 
 class DateReader:
@@ -168,7 +159,9 @@ class DateReader:
         request = ReadTotals(index, [(one.name, one.version) for one in states], ends)
         return await self.indexed(request, _TOTALS) or [None] * len(states)
 
-    async def indexed(self, request: Read, shape: msgspec.json.Decoder[_Result]) -> _Result | None:
+    async def indexed[Result](
+        self, request: Read, shape: msgspec.json.Decoder[Result]
+    ) -> Result | None:
         """Return the date index's response, or None if the caller must scan instead."""
         result = None if self._indexer is None else await self._indexer.read(request)
         return None if result is None else shape.decode(result)

@@ -8,21 +8,22 @@ Every decision that is decoded counts towards the page's `ReadBudget`. Pages hol
 and entries as JSON text.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.consensus.accounts.results import AccountState
+from bitnexus.consensus.accounts.results import AccountState, Decision
 from bitnexus.consensus.decisions import is_decision
 from bitnexus.node.books.account_views import (
     Recorded,
 )
+from bitnexus.node.books.queries import QueryService, Rows
 from bitnexus.node.books.read_budget import charge
 from bitnexus.node.protocol.outcomes import NodeReceipt
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.recent import MAX_POSITION, Place, id_of
+from bitnexus.storage.index.row_offsets import StoredRow
 from bitnexus.storage.index.subjects import (
     ACCOUNT,
     TRANSFER,
@@ -30,19 +31,12 @@ from bitnexus.storage.index.subjects import (
     subjects_of,
 )
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Sequence
-
-    from bitnexus.consensus.accounts.results import Decision
-    from bitnexus.node.books.queries import QueryService, Rows
-    from bitnexus.storage.index.row_offsets import StoredRow
-
 STEP_ROWS: Final = 100
 """The number of decisions that are read from the chain at once."""
 READ_AHEAD_BYTES: Final = 96 << 10
 _STEP_IDS: Final = 10
 
-Placed = tuple[Place, Recorded]
+type Placed = tuple[Place, Recorded]
 
 
 class DecisionReader:

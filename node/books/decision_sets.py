@@ -11,36 +11,35 @@ discloses nothing about the related decisions of rows that the reader may not se
 damaged block fails a page only if the page uses a decision of that block.
 """
 
-from __future__ import annotations
-
+from collections.abc import AsyncGenerator, Callable, Container, Iterable, Sequence
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from bitnexus.consensus.accounts.operations import Capture, FollowUp, TransferTerms, Update
-from bitnexus.consensus.accounts.results import count_plain
+from bitnexus.consensus.accounts.results import Decision, count_plain
+from bitnexus.consensus.block import Block
 from bitnexus.node.books.account_views import Original, Recorded, is_hold
 from bitnexus.node.books.decision_reads import (
     READ_AHEAD_BYTES,
     STEP_ROWS,
+    DecisionReader,
     decode_row,
     is_listed,
     just_before,
     place_of,
 )
-from bitnexus.node.books.read_budget import ENTRY_BYTES, charge, charged_bytes, refund_to
+from bitnexus.node.books.read_budget import (
+    ENTRY_BYTES,
+    ReadBudget,
+    charge,
+    charged_bytes,
+    refund_to,
+)
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.subjects import TRANSFER
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Container, Iterable, Sequence
-
-    from bitnexus.consensus.accounts.results import Decision
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.books.decision_reads import DecisionReader
-    from bitnexus.node.books.read_budget import ReadBudget
 
 SET_BYTES: Final = 96 << 10
 """A set ends after `STEP_ROWS` decisions, or after decisions of this size."""
@@ -48,9 +47,6 @@ LARGE_BYTES: Final = 4 << 10
 """A larger decision ends its set and is not kept for other rows, because its objects are large."""
 _STEP_FOLLOW_UPS: Final = 10
 _GROWTH: Final = 4
-
-_Key = TypeVar("_Key")
-_Row = TypeVar("_Row", bound=Recorded | None)
 
 
 class _FollowUps(NamedTuple):
@@ -67,12 +63,12 @@ class _FollowUps(NamedTuple):
         return TRANSFER + self.transfer_id.hex()
 
 
-async def in_sets(
+async def in_sets[Key, Row: Recorded | None](
     reader: DecisionReader,
-    listed: AsyncGenerator[tuple[_Key, _Row]],
+    listed: AsyncGenerator[tuple[Key, Row]],
     expected: int = STEP_ROWS,
     budget: ReadBudget | None = None,
-) -> AsyncGenerator[tuple[_Key, _Row, DecisionSet]]:
+) -> AsyncGenerator[tuple[Key, Row, DecisionSet]]:
     """Yield each key and row of `listed` with the row's set.
 
     The first set has at most the `expected` number of decisions. No set reads beyond `budget`.
@@ -80,7 +76,7 @@ async def in_sets(
     damage = None
     async with aclosing(listed):
         while damage is None:
-            items: list[tuple[_Key, _Row, int]] = []
+            items: list[tuple[Key, Row, int]] = []
             rows: list[Recorded] = []
             start = before = charged_bytes()
             expected, left_bytes = min(expected, STEP_ROWS), SET_BYTES

@@ -4,8 +4,6 @@ Every call to LMDB releases the GIL. If a row is in the page cache, passing the 
 and a busy event loop costs several times as much as reading the row.
 """
 
-from __future__ import annotations
-
 import resource
 from time import monotonic
 from typing import Final

@@ -7,29 +7,23 @@ contradicts the index or has a damaged original, so only Python raises errors.
 Both ways charge a row and its originals the same bytes, so a page ends at the same entry.
 """
 
-from __future__ import annotations
-
+from collections.abc import AsyncGenerator, Container
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from bitnexus.node.books.account_views import Recorded
 from bitnexus.node.books.compiled_views import EntryText, describe_entries
+from bitnexus.node.books.decision_reads import DecisionReader
 from bitnexus.node.books.decision_sets import LARGE_BYTES, DecisionSet, in_sets
-from bitnexus.node.books.read_budget import charge
+from bitnexus.node.books.queries import Rows
+from bitnexus.node.books.read_budget import ReadBudget, charge
 from bitnexus.storage.errors import DamagedBlockError
+from bitnexus.storage.index.recent import Place
+from bitnexus.storage.index.row_offsets import StoredRow
 from bitnexus.storage.index.subjects import ACCOUNT
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Container
-
-    from bitnexus.node.books.account_views import Recorded
-    from bitnexus.node.books.decision_reads import DecisionReader
-    from bitnexus.node.books.queries import Rows
-    from bitnexus.node.books.read_budget import ReadBudget
-    from bitnexus.storage.index.recent import Place
-    from bitnexus.storage.index.row_offsets import StoredRow
-
-    EntryRow = tuple[Place, Recorded | EntryText, DecisionSet]
-    _SmallRows = dict[Place, StoredRow]
+type EntryRow = tuple[Place, Recorded | EntryText, DecisionSet]
+type _SmallRows = dict[Place, StoredRow]
 
 _CALL_BYTES: Final = 24 << 10
 """The rows for one call to the library. This bounds the call's copies and its time."""

@@ -1,28 +1,31 @@
 """Lists the open holds that debit or credit an account."""
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
 from bitnexus.consensus.accounts.amounts import to_units
 from bitnexus.consensus.accounts.operations import (
     MAX_HOLD_S,
+    Posting,
 )
-from bitnexus.consensus.accounts.results import TransferStatus
+from bitnexus.consensus.accounts.results import AccountState, Decision, TransferStatus
 from bitnexus.node.books.account_views import (
+    Recorded,
+    Scope,
     is_hold,
     remainder_of,
     transfer_view,
 )
-from bitnexus.node.books.date_reads import PLACES
-from bitnexus.node.books.decision_reads import STEP_ROWS, place_of, state_in
-from bitnexus.node.books.decision_sets import in_sets
-from bitnexus.node.books.read_budget import ENTRY_BYTES, charge, search_budget
+from bitnexus.node.books.date_reads import PLACES, DateReader
+from bitnexus.node.books.decision_reads import STEP_ROWS, DecisionReader, place_of, state_in
+from bitnexus.node.books.decision_sets import DecisionSet, in_sets
+from bitnexus.node.books.read_budget import ENTRY_BYTES, Encoded, charge, search_budget
 from bitnexus.node.index.date_messages import ReadHolds, ReadIncoming
+from bitnexus.node.protocol.account_types import Transfer
 from bitnexus.storage.dates.incoming import HoldKey
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.subjects import (
@@ -30,18 +33,6 @@ from bitnexus.storage.index.subjects import (
     DEADLINE_SHIFT,
     incoming_subject,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Iterable
-
-    from bitnexus.consensus.accounts.operations import Posting
-    from bitnexus.consensus.accounts.results import AccountState, Decision
-    from bitnexus.node.books.account_views import Recorded, Scope
-    from bitnexus.node.books.date_reads import DateReader
-    from bitnexus.node.books.decision_reads import DecisionReader
-    from bitnexus.node.books.decision_sets import DecisionSet
-    from bitnexus.node.books.read_budget import Encoded
-    from bitnexus.node.protocol.account_types import Transfer
 
 _STEP_HOLDS: Final = 25
 _STEP_WINDOWS: Final = 50

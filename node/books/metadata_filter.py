@@ -1,22 +1,17 @@
 """Compares the metadata of transfers and accounts with the values in a query."""
 
-from __future__ import annotations
-
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
+from bitnexus.consensus.accounts.results import Decision
 from bitnexus.consensus.payload import DECODE_ERRORS
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from bitnexus.consensus.accounts.results import Decision
 
 _METADATA_DECODER: Final = msgspec.msgpack.Decoder()
 
-_Scalar = tuple[bool, str | float]
+type _Scalar = tuple[bool, str | float]
 """A metadata value after a flag for booleans, because Python takes True for 1."""
 
 

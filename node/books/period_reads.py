@@ -1,27 +1,19 @@
 """Reads from the books everything that a member attests in one page of a short statement proof."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from contextlib import AbstractAsyncContextManager
 
 from msgspec.structs import replace
 
-from bitnexus.node.books.account_reads import EntryQuery
+from bitnexus.node.books.account_reads import AccountReader, EntryQuery
 from bitnexus.node.books.booking_dates import EntryKey
 from bitnexus.node.books.statements import moment_before
-from bitnexus.node.proofs.make import DatedPeriod
+from bitnexus.node.proofs.make import DatedPeriod, StatementQuery
 from bitnexus.node.proofs.period_note import Cursor, DatedEntry, PeriodPage
+from bitnexus.node.protocol.account_types import Account, Entry
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.protocol.input.times import parse_moment
 from bitnexus.storage.dates.index import LAST_DAY
 from bitnexus.storage.index.recent import Place
-
-if TYPE_CHECKING:
-    from contextlib import AbstractAsyncContextManager
-
-    from bitnexus.node.books.account_reads import AccountReader
-    from bitnexus.node.proofs.make import StatementQuery
-    from bitnexus.node.protocol.account_types import Account, Entry
 
 
 async def dated_period(

@@ -4,8 +4,6 @@ The count of decoded bytes belongs to the running task. A page is therefore char
 decision that is read on its behalf, such as the original of a follow-up.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import ContextVar
 from time import monotonic
@@ -26,7 +24,7 @@ SEARCHED_BYTES: Final = 2 << 20
 ENTRY_BYTES: Final = 300
 """The charge for the fixed cost of reading one entry."""
 
-Encoded = list[Any]
+type Encoded = list[Any]
 """Items as `msgspec.Raw` JSON, which take the place of their structs in a response."""
 
 _READ_BYTES: Final = ContextVar("read_bytes", default=0)

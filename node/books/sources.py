@@ -1,17 +1,12 @@
 """The interfaces through which queries read a chain and its index, on disk or in memory."""
 
-from __future__ import annotations
+from collections.abc import Callable, Iterable, Sequence
+from typing import Protocol
 
-from typing import TYPE_CHECKING, Protocol
-
+from bitnexus.consensus.block import Block
 from bitnexus.storage.chain.contract import Chain
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.index.recent import Place
-    from bitnexus.storage.index.row_offsets import StoredRow
+from bitnexus.storage.index.recent import Place
+from bitnexus.storage.index.row_offsets import StoredRow
 
 
 class QueryChain(Chain, Protocol):

@@ -1,26 +1,25 @@
 """Builds the pages of an account's statement from its entries."""
 
-from __future__ import annotations
-
 import datetime as dt
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import asdict
 
-from bitnexus.node.books.account_reads import is_locked
-from bitnexus.node.books.account_views import is_hold
+from bitnexus.node.books.account_reads import AccountReader, EntryQuery, is_locked
+from bitnexus.node.books.account_views import Recorded, is_hold
+from bitnexus.node.books.booking_dates import EntryKey
+from bitnexus.node.books.decision_sets import DecisionSet
 from bitnexus.node.index.date_messages import ReadReversed
-from bitnexus.node.protocol.account_types import Statement, StatementRow
+from bitnexus.node.protocol.account_types import (
+    Account,
+    Entry,
+    Statement,
+    StatementRow,
+    TransferStatus,
+)
 from bitnexus.node.protocol.input.times import Moment, local_time
 from bitnexus.node.protocol.input.uuid7 import uuid_text
-
-if TYPE_CHECKING:
-    from bitnexus.node.books.account_reads import AccountReader, EntryQuery
-    from bitnexus.node.books.account_views import Recorded
-    from bitnexus.node.books.booking_dates import EntryKey
-    from bitnexus.node.books.decision_sets import DecisionSet
-    from bitnexus.node.protocol.account_types import Account, Entry, TransferStatus
 
 _FINAL_STATUS: Final[dict[str, TransferStatus]] = {
     "void": "voided",

@@ -4,22 +4,16 @@ Apply a filter only to transfers that the reader's scope may see. The cost of a 
 page's cursor, which would otherwise disclose something about other transfers.
 """
 
-from __future__ import annotations
-
 import unicodedata
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping, Sequence
+from typing import Final
 
 from bitnexus.consensus.accounts.amounts import to_atoms
-from bitnexus.consensus.accounts.operations import FollowUp
+from bitnexus.consensus.accounts.operations import FollowUp, Posting
+from bitnexus.node.books.account_views import Recorded
+from bitnexus.node.books.decision_sets import DecisionSet
 from bitnexus.node.books.metadata_filter import MetadataFilter
 from bitnexus.node.books.read_budget import charge
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from bitnexus.consensus.accounts.operations import Posting
-    from bitnexus.node.books.account_views import Recorded
-    from bitnexus.node.books.decision_sets import DecisionSet
 
 _LOOKUP_BYTES: Final = 4 << 10
 """The charge for the fixed cost of reading a follow-up's original."""

@@ -1,9 +1,8 @@
 """Reads and searches transfers, their follow-ups and groups, as a scope may see them."""
 
-from __future__ import annotations
-
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bitnexus.consensus.accounts.operations import (
     FollowUp,
@@ -16,19 +15,30 @@ from bitnexus.consensus.accounts.operations import (
     payers_of,
 )
 from bitnexus.consensus.accounts.parties import payees_of
-from bitnexus.consensus.accounts.results import count_plain
+from bitnexus.consensus.accounts.results import Decision, count_plain
 from bitnexus.consensus.decisions import EFFECTIVE, SALT_BYTES, decode_stored
 from bitnexus.node.books.account_views import (
     Recorded,
+    Scope,
     author_shown,
     kind_shown,
     transfer_view,
 )
-from bitnexus.node.books.date_reads import PLACES
-from bitnexus.node.books.decision_reads import STEP_ROWS, just_before, place_of
+from bitnexus.node.books.date_reads import PLACES, DateReader
+from bitnexus.node.books.decision_reads import STEP_ROWS, DecisionReader, just_before, place_of
 from bitnexus.node.books.decision_sets import DecisionSet, changeable_id, in_sets
-from bitnexus.node.books.read_budget import ENTRY_BYTES, STEP_BYTES, charge, encoded, search_budget
+from bitnexus.node.books.read_budget import (
+    ENTRY_BYTES,
+    STEP_BYTES,
+    Encoded,
+    ReadBudget,
+    charge,
+    encoded,
+    search_budget,
+)
+from bitnexus.node.books.transfer_filter import TransferFilter
 from bitnexus.node.index.date_messages import ReadDeclines
+from bitnexus.node.protocol import account_types as types
 from bitnexus.node.protocol.account_types import Group, GroupMember
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import NodeReceipt
@@ -37,17 +47,6 @@ from bitnexus.storage.index.subjects import (
     REFERENCE,
     TRANSFER,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
-
-    from bitnexus.consensus.accounts.results import Decision
-    from bitnexus.node.books.account_views import Scope
-    from bitnexus.node.books.date_reads import DateReader
-    from bitnexus.node.books.decision_reads import DecisionReader
-    from bitnexus.node.books.read_budget import Encoded, ReadBudget
-    from bitnexus.node.books.transfer_filter import TransferFilter
-    from bitnexus.node.protocol import account_types as types
 
 _BLOCK_BYTES: Final = 4 << 10
 """What a search charges for the fixed cost of reading one block."""
@@ -70,9 +69,9 @@ class _Skipped(NamedTuple):
         return Place(self.newest.index, self.newest.position - count + 1)
 
 
-_Candidate = tuple[Place | _Skipped, Recorded | None]
+type _Candidate = tuple[Place | _Skipped, Recorded | None]
 """A position at which a page can end, and its decision if that has the wanted outcome."""
-Selected = tuple[Place | _Skipped | None, Recorded | None]
+type Selected = tuple[Place | _Skipped | None, Recorded | None]
 """The cursor if the page ends with this item, and the transfer to return, if any."""
 
 

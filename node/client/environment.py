@@ -1,7 +1,5 @@
 """Reads a client's node URLs, token, cluster id and incarnation from the environment."""
 
-from __future__ import annotations
-
 import os
 import re
 from functools import partial

@@ -4,11 +4,10 @@ The file holds the fields of the HTTP request. The signed bytes are always rebui
 fields, and the description is derived from those bytes, so an approver signs what is shown.
 """
 
-from __future__ import annotations
-
 import json
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, Self
+from typing import Annotated, Any, Final, Literal, Self
 from uuid import UUID
 
 import msgspec
@@ -34,17 +33,17 @@ from bitnexus.node.protocol.input.operation_lists import (
     draft_of,
     finish,
 )
-from bitnexus.node.protocol.input.signing import attach_signatures, keyed_signers, sign_all
+from bitnexus.node.protocol.input.signing import (
+    SignerLike,
+    attach_signatures,
+    keyed_signers,
+    sign_all,
+)
 from bitnexus.node.protocol.input.texts import plain_text
 from bitnexus.node.protocol.json_types import Hash, load_unique
 from bitnexus.node.protocol.shapes import NewTransaction
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from bitnexus.node.protocol.input.signing import SignerLike
-
-_Action = Literal[
+type _Action = Literal[
     "record",
     "open",
     "update",

@@ -1,11 +1,12 @@
 """Indexes blocks in batches, and reports each batch only after it is durable."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, Protocol
+from collections.abc import Callable, Sequence
+from typing import Final, Protocol
 
 from bitnexus.consensus.alarms import AlarmCode
-from bitnexus.storage.chain.rows import count_of
+from bitnexus.consensus.block import Block
+from bitnexus.node.index.messages import Event
+from bitnexus.storage.chain.rows import StoredBody, count_of
 from bitnexus.storage.errors import (
     DamagedBlockError,
     DuplicateTransactionError,
@@ -13,17 +14,10 @@ from bitnexus.storage.errors import (
     NoSpaceError,
 )
 from bitnexus.storage.index.recent import Place, id_of, ids_of
+lazy from bitnexus.storage.chain.store import ChainStore
+lazy from bitnexus.storage.index.store import IndexStore
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.index.messages import Event
-    from bitnexus.storage.chain.rows import StoredBody
-    from bitnexus.storage.chain.store import ChainStore
-    from bitnexus.storage.index.store import IndexStore
-
-    Reporter = Callable[[Event, int, str], None]
+type Reporter = Callable[[Event, int, str], None]
 
 _PAUSE_S: Final = 5.0
 BATCH_TRANSACTIONS: Final = 40_000

@@ -4,34 +4,28 @@ No failure of the process stops the node. A read gets no result while the index 
 unavailable, and then scans the account (`node.books.date_reads`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import signal
 import time
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NoReturn
+from pathlib import Path
+from typing import Final, NoReturn
 
 import msgspec
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.config import CHAIN_DIRECTORY
 from bitnexus.node.index import date_process
-from bitnexus.node.index.date_messages import Advance, Response
+from bitnexus.node.index.date_messages import Advance, Read, Response
 from bitnexus.node.system.aio.child_process import ChildProcess
 from bitnexus.node.system.aio.futures import Waiters, resolver
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import ChainDamage, StorageError
 from bitnexus.storage.index.store import remove_index
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
-    from bitnexus.node.index.date_messages import Read
-    from bitnexus.node.member.replica import Replica
+lazy from bitnexus.node.member.replica import Replica
 
 MIN_CHAIN_BYTES: Final = 2 << 20
 """A smaller chain gets no process, because scanning an account is as fast as starting one."""

@@ -4,8 +4,6 @@ The process first reads the node's index secret. It then responds to each reques
 account is a name and the version that the account has at the requested block.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from bitnexus.storage.dates.incoming import HoldKey

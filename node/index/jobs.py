@@ -1,17 +1,13 @@
 """Builds or checks a part of an index in a worker process. Each call opens the stores by path."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from bitnexus.node.index.batches import BatchReader, apply_through
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import IndexUnusableError, StorageError
 from bitnexus.storage.index.store import IndexStore, remove_index
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 _READ_BYTES: Final = 16 << 20
 

@@ -1,14 +1,12 @@
 """The messages between a node and its index process. The node first sends the index's secret."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec
 
 from bitnexus.storage.chain.derived import Row
 
-Event = Literal["applied", "full", "waits", "mistaken", "damaged"]
+type Event = Literal["applied", "full", "waits", "mistaken", "damaged"]
 
 
 class IndexRequest(msgspec.Struct):

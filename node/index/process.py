@@ -9,17 +9,16 @@ It must not import asyncio, which would slow every node start. Usage: `python -m
 bitnexus.node.index.process DATA_DIR RESERVE_BYTES FILTER_BYTES SCRUB_MB_PER_S SCRUB_PAUSE_S`.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal
 import sys
 import time
+from collections.abc import Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -38,6 +37,7 @@ from bitnexus.node.index.scrubber import Scrubber
 from bitnexus.node.system.allocator import keep_freed_memory
 from bitnexus.node.system.children import Inbox, send_to_parent
 from bitnexus.node.system.files.saved_alarms import save_alarm
+from bitnexus.storage.chain.derived import Row
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import (
     IndexMismatchError,
@@ -49,11 +49,6 @@ from bitnexus.storage.errors import (
 from bitnexus.storage.index.store import IndexStore, remove_index
 from bitnexus.storage.lmdb.environment import shows_damage
 from bitnexus.storage.sorted_runs.runs import DEFAULT_FILTER_BYTES
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.storage.chain.derived import Row
 
 DISK_FAILED: Final = 2
 """The index process's exit code for a disk error. It is unrelated to the node's exit codes."""

@@ -4,14 +4,20 @@ The books before the range are read through the node's index, so the audit can r
 and needs no state of its own.
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING, Final, NamedTuple
+from pathlib import Path
+from typing import Final, NamedTuple
 
 from bitnexus.consensus.accounts.ranges import RangeBooks, check_client_signatures
-from bitnexus.consensus.accounts.results import PeriodLock, decode_decision
-from bitnexus.consensus.block import FORMAT_VERSION, InvalidBlockError, transaction_id
+from bitnexus.consensus.accounts.results import (
+    AccountState,
+    Decision,
+    PeriodLock,
+    StatusChange,
+    decode_decision,
+)
+from bitnexus.consensus.block import FORMAT_VERSION, Block, InvalidBlockError, transaction_id
 from bitnexus.consensus.decisions import is_decision
 from bitnexus.node.index.batches import find_doubled
 from bitnexus.storage.chain.sealers import is_signed
@@ -26,13 +32,6 @@ from bitnexus.storage.index.inherited import load_inheritance
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.store import IndexStore
 from bitnexus.storage.index.subjects import ACCOUNT, LOCKS, TRANSFER
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from pathlib import Path
-
-    from bitnexus.consensus.accounts.results import AccountState, Decision, StatusChange
-    from bitnexus.consensus.block import Block
 
 _RANGE_BYTES: Final = 2 << 20
 

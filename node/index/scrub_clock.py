@@ -5,15 +5,11 @@ each slice is also proportional to the slice's duration, so scrubbing uses only 
 CPU, and less on a busy machine. The share grows if a pass would take longer than `PASS_S`.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.node.index.scrubber import Scrubber
+from bitnexus.node.index.scrubber import Scrubber
 
 FIRST_PAUSE_S: Final = 10.0
 """The delay before the first pass, so that startup is not slowed. `pause_s` can shorten it."""

@@ -1,17 +1,13 @@
 """Saves the scrubber's position, so that a node that restarts often still completes its passes."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.node.index.messages import Scrubbed
+from bitnexus.node.index.scrubber import Scrubber
 from bitnexus.node.system.files.staged import write_atomically
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError
-
-if TYPE_CHECKING:
-    from bitnexus.node.index.scrubber import Scrubber
-    from bitnexus.storage.chain.store import ChainStore
 
 POSITION_FILE: Final = "scrub-position"
 """The next block to scrub, and the Unix time at which the last pass was completed."""

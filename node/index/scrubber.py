@@ -6,21 +6,15 @@ the term runs, one slice at a time. It only reports damage. The node, which writ
 repairs it.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
-from bitnexus.consensus.block import tip_after
+from bitnexus.consensus.block import Block, Tip, tip_after
+from bitnexus.consensus.ready import HardState
+from bitnexus.storage.chain.derived import Row
 from bitnexus.storage.chain.sealers import check_signed
 from bitnexus.storage.errors import DamagedBlockError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.consensus.block import Block, Tip
-    from bitnexus.consensus.ready import HardState
-    from bitnexus.storage.chain.derived import Row
 
 SLICE_BYTES: Final = 256 << 10
 """The bytes verified per slice. One slice delays a request from the node by about 5 ms."""

@@ -1,16 +1,11 @@
 """Opens a data directory's index for command-line tools."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 from bitnexus.node.config import IDENTITY_FILE, INDEX_DIRECTORY, NODE_FILE, ConfigError, load_config
 from bitnexus.node.keys.identity import IdentityError, load_identity
 from bitnexus.storage.index.store import IndexStore
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 def open_index(data_dir: Path, *, cluster_id: bytes, readonly: bool = True) -> IndexStore:

@@ -5,28 +5,22 @@ outlives a killed parent by one call at most. The workers of `multiprocessing` w
 import the main module of an embedding application again.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import pickle
 import subprocess
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final
 
 from bitnexus.node.system.allocator import keep_freed_memory
 from bitnexus.node.system.children import spawn
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from concurrent.futures import Future
-
 MAX_WORKERS: Final = 8
 _COLLECTOR_THRESHOLD: Final = 50_000
-_Result = TypeVar("_Result")
 
 
 class Workers:
@@ -40,7 +34,7 @@ class Workers:
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
         """The process of each thread."""
 
-    def submit(self, call: Callable[[], _Result | None]) -> Future[_Result | None]:
+    def submit[Result](self, call: Callable[[], Result | None]) -> Future[Result | None]:
         """Run a picklable call. The result is None if the worker cannot start or exits."""
         return self._threads.submit(self._run, pickle.dumps(call))
 

@@ -9,19 +9,13 @@ Container platforms and earlier versions create such files world-readable, so re
 stop working clusters. `node.keys.identity` refuses an exposed identity key.
 """
 
-from __future__ import annotations
-
 import re
 import stat
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
 
-from bitnexus.node.config import NODE_FILE, ConfigError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
-
-    from bitnexus.node.config import NodeConfig
+from bitnexus.node.config import NODE_FILE, ConfigError, NodeConfig
 
 _READ: Final = stat.S_IRGRP | stat.S_IROTH
 _WRITE: Final = stat.S_IWGRP | stat.S_IWOTH

@@ -5,24 +5,21 @@ owner. The CURVE keys are derived from it with libsodium's birational map, so th
 only one key per member.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
 import stat
 from dataclasses import dataclass, field
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 import nacl.exceptions
 from nacl.signing import SigningKey, VerifyKey
+lazy from zmq.utils import z85
 
 from bitnexus.node.protocol.input.signing import seed_in
 from bitnexus.node.system.files.directory_sync import sync_directory
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 _OWNER_ONLY: Final = 0o600
 _CONTENT: Final = re.compile(rb"([0-9a-f]{64})\n")
@@ -204,6 +201,4 @@ def _load_private(path: Path) -> bytes:
 
 
 def _z85(key: bytes) -> bytes:
-    from zmq.utils import z85  # noqa: PLC0415 - the light client exports IdentityError without pyzmq
-
     return z85.encode(key)

@@ -4,8 +4,6 @@ A node keeps this history for its whole life, so the history has no Python objec
 objects would take several times the 112 bytes of a token's row and its two index entries.
 """
 
-from __future__ import annotations
-
 import secrets
 import struct
 from collections import defaultdict

@@ -13,16 +13,11 @@ recovers within `MEMORY_US`. CoDel is not used because it measures the delay of 
 transaction, and so reacts too late to a tenfold burst.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from bitnexus.consensus.block import MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.node.member.effects import Load
+from bitnexus.node.member.effects import Load
 
 MEMORY_US: Final = 500_000
 """The time constant of the decaying average. Only time under load counts."""

@@ -1,16 +1,11 @@
 """Applies committed blocks: indexes their ids in memory and settles membership changes."""
 
-from __future__ import annotations
+from collections.abc import Callable, Sequence
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.consensus.accounts.tail import AppliedBlock
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.raft import Raft
-    from bitnexus.storage.index.recent import RecentIndex
+from bitnexus.consensus.accounts.tail import AppliedBlock
+from bitnexus.consensus.block import Block
+from bitnexus.consensus.raft import Raft
+from bitnexus.storage.index.recent import RecentIndex
 
 
 class BlockApplier:

@@ -5,8 +5,6 @@ delay that outlasts its cause stalls a healthy cluster. The cap only bounds the 
 observed.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -8,25 +8,24 @@ round it also rereads its own copy, because the disk error may have been transie
 no I/O.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple
+from random import Random
+from typing import Final, NamedTuple
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
-from bitnexus.consensus.block import InvalidBlockError, check_content, check_signature, decode_block
-from bitnexus.consensus.messages import RepairRequest
+from bitnexus.consensus.block import (
+    Block,
+    InvalidBlockError,
+    check_content,
+    check_signature,
+    decode_block,
+)
+from bitnexus.consensus.messages import BlocksReply, MemberId, RepairRequest
 from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.member.backoff import Backoff
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from collections.abc import Set as AbstractSet
-    from random import Random
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.messages import BlocksReply, MemberId
 
 ANSWER_TIMEOUT_US: Final = 2_000_000
 """The time after which a request counts as lost and another member is asked."""

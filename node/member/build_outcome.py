@@ -1,20 +1,15 @@
 """Builds every receipt and refusal that a node returns for a transaction."""
 
-from __future__ import annotations
-
+from collections.abc import Iterable
 from itertools import count, repeat
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.accounts.signatures import content_of
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.decisions import RECORD_MARK, is_decision, records_request
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import Decided, NodeReceipt, Outcome, Refusal, RefusalReason
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.index.recent import Place
+from bitnexus.storage.index.recent import Place
 
 RETRY_AFTER_S: Final = 1
 NO_SPACE_RETRY_S: Final = 5

@@ -13,24 +13,18 @@ replies, so it proves that they are lost. Probes are small, and need no backoff.
 I/O.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final, NamedTuple
+from random import Random
+from typing import Final, NamedTuple
 
-from bitnexus.consensus.messages import BlocksReply, BlocksRequest
+from bitnexus.consensus.block import Block
+from bitnexus.consensus.messages import BlocksReply, BlocksRequest, MemberId
 from bitnexus.consensus.ready import NEVER_US
+from bitnexus.node.member.effects import ServeRequest
+from bitnexus.storage.chain.contract import Chain
 from bitnexus.storage.errors import DamagedBlockError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from collections.abc import Set as AbstractSet
-    from random import Random
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.node.member.effects import ServeRequest
-    from bitnexus.storage.chain.contract import Chain
 
 MAX_RANGE_BLOCKS: Final = 64
 """The maximum number of blocks per reply. Verifying that many takes a few milliseconds."""

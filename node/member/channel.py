@@ -1,14 +1,8 @@
 """The two channels to a peer. They are defined here so that the replica imports no socket code."""
 
-from __future__ import annotations
-
 from enum import StrEnum, unique
-from typing import TYPE_CHECKING
 
-from bitnexus.consensus.messages import Append
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.messages import AnyMessage
+from bitnexus.consensus.messages import AnyMessage, Append
 
 
 @unique

@@ -5,22 +5,15 @@ transaction can therefore be resent to any leader any number of times, and a cli
 the original receipt.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import Final
 
 from bitnexus.consensus.block import TRANSACTION_ID_BYTES, transaction_ids
-from bitnexus.node.member.forward_checks import valid_transactions
-from bitnexus.storage.index.recent import ids_of
-
-if TYPE_CHECKING:
-    from collections import Counter
-    from collections.abc import Iterable, Sequence
-
-    from bitnexus.consensus.log import Log
-    from bitnexus.node.member.forward_checks import Identified
-    from bitnexus.node.member.mempool import Mempool
-    from bitnexus.storage.index.recent import Lookup
+from bitnexus.consensus.log import Log
+from bitnexus.node.member.forward_checks import Identified, valid_transactions
+from bitnexus.node.member.mempool import Mempool
+from bitnexus.storage.index.recent import Lookup, ids_of
 
 _READ_BLOCKS: Final = 16
 _READ_BYTES: Final = 1 << 20

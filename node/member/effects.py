@@ -1,24 +1,19 @@
 """The output of a replica: the messages, saves and reads that its event loop must perform."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
+from bitnexus.consensus.block import Block
+from bitnexus.consensus.messages import AnyMessage, MemberId
+from bitnexus.consensus.ready import Save
+from bitnexus.node.member.block_repair import Reread
 from bitnexus.node.member.build_outcome import recorded_outcome, unreadable
+from bitnexus.node.member.channel import Channel
+from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.storage.errors import IndexMismatchError
-from bitnexus.storage.index.recent import id_of
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.messages import AnyMessage, MemberId
-    from bitnexus.consensus.ready import Save
-    from bitnexus.node.member.block_repair import Reread
-    from bitnexus.node.member.channel import Channel
-    from bitnexus.node.member.pending_submissions import Submission
-    from bitnexus.storage.index.recent import Place
+from bitnexus.storage.index.recent import Place, id_of
 
 
 class Envelope(NamedTuple):

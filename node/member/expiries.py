@@ -9,21 +9,17 @@ A recovered node defers its expiries while it is pending (`node.recovery.takeove
 request then waits until all due holds have expired, because it may need the released money.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from itertools import takewhile
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from bitnexus.consensus.accounts.blocks import BlockBuilder, Cache
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
+from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.ready import NEVER_US
+from bitnexus.node.member.transfer_cache import TransferCache
+from bitnexus.storage.index.recent import Lookup
 from bitnexus.storage.index.subjects import HOLD_KEY
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.accounts.blocks import BlockBuilder, Cache
-    from bitnexus.consensus.raft import Raft
-    from bitnexus.node.member.transfer_cache import TransferCache
-    from bitnexus.storage.index.recent import Lookup
 
 EXPIRIES_PER_BLOCK: Final = 500
 _RUN: Final = 32

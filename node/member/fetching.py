@@ -1,13 +1,16 @@
 """Exchanges blocks with other members for catch-up and block repair, without doing I/O."""
 
-from __future__ import annotations
-
 from collections import Counter
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping
+from typing import Final
 
-from bitnexus.consensus.messages import BlocksReply, BlocksRequest, RepairRequest
+from bitnexus.consensus.block import Block
+from bitnexus.consensus.membership.changes import Membership
+from bitnexus.consensus.membership.members import Member
+from bitnexus.consensus.messages import BlocksReply, BlocksRequest, MemberId, RepairRequest
+from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.ready import NEVER_US
-from bitnexus.node.member.block_repair import BlockRepair
+from bitnexus.node.member.block_repair import BlockRepair, Reread
 from bitnexus.node.member.catchup import (
     MAX_BULK_BLOCKS,
     MAX_RANGE_BLOCKS,
@@ -18,16 +21,6 @@ from bitnexus.node.member.catchup import (
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.member.effects import Envelope, ServeRequest
 from bitnexus.node.member.peer_discovery import find_members, former_places
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.changes import Membership
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.consensus.raft import Raft
-    from bitnexus.node.member.block_repair import Reread
 
 MAX_UNSAVED_BLOCKS: Final = MAX_RANGE_BLOCKS * RANGES_IN_FLIGHT
 """Fetching pauses at this many unsaved blocks, because the disk is then the bottleneck."""

@@ -4,19 +4,12 @@ The leader seals the switch only if every member, including learners, has recent
 accepts the format. Requests and refusals can be lost, so the caller repeats its request.
 """
 
-from __future__ import annotations
+from collections.abc import Callable
 
-from typing import TYPE_CHECKING
-
-from bitnexus.consensus.messages import SwitchRefusal, SwitchRequest
+from bitnexus.consensus.messages import MemberId, SwitchRefusal, SwitchRequest
+from bitnexus.consensus.raft import Raft
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.member.effects import Envelope
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.consensus.raft import Raft
 
 
 class FormatSwitch:

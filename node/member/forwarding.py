@@ -9,24 +9,18 @@ proves this only if that message held the only copy. `PendingSubmissions` theref
 number of each message that is built here, and numbers are unique until the member restarts.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.alarms import AlarmCode
-from bitnexus.consensus.messages import Forward
+from bitnexus.consensus.messages import Forward, ForwardRefusal, MemberId
 from bitnexus.node.member.build_outcome import no_space, queue_full
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.member.effects import Envelope
+from bitnexus.node.member.pending_submissions import PendingSubmissions, Submission
 from bitnexus.node.member.resends import RESEND_US
 from bitnexus.node.member.route import Route
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
-
-    from bitnexus.consensus.messages import ForwardRefusal, MemberId
-    from bitnexus.node.member.pending_submissions import PendingSubmissions, Submission
 
 FORWARD_BYTES: Final = 1 << 20
 FORWARD_TRANSACTIONS: Final = 2_000

@@ -8,19 +8,13 @@ The host calls `take_due` from outside the event loop, for example from a thread
 killed, paused or cut off therefore repeats nothing, and is replaced after one election timeout.
 """
 
-from __future__ import annotations
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
 
-from typing import TYPE_CHECKING, Final, NamedTuple
-
-from bitnexus.consensus.leadership import NO_REPLY
+from bitnexus.consensus.leadership import NO_REPLY, Leadership
 from bitnexus.consensus.messages import Heartbeat
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.consensus.leadership import Leadership
-    from bitnexus.consensus.raft import Raft
-    from bitnexus.node.member.effects import Envelope
+from bitnexus.consensus.raft import Raft
+from bitnexus.node.member.effects import Envelope
 
 MAX_STALL_US: Final = 3_000_000
 """Heartbeats are repeated for this long. The followers then replace a leader that is stuck."""

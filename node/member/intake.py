@@ -20,34 +20,27 @@ batch, and that settles the whole group. Each member binds all the others, so a 
 member proves that no member can ever be committed.
 """
 
-from __future__ import annotations
-
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
 from enum import Enum, auto
 from itertools import filterfalse
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.accounts.groups import group_size, slot_of
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.block import transaction_ids
-from bitnexus.consensus.messages import ForwardRefusal
+from bitnexus.consensus.messages import Forward, ForwardRefusal, MemberId
+from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.ready import NEVER_US
+from bitnexus.node.member.books import MemberBooks, Sealed
 from bitnexus.node.member.deduplication import Deduplicator
 from bitnexus.node.member.forward_checks import authors_by_id, has_valid_authors, valid_transactions
-from bitnexus.node.member.mempool import Mempool
+from bitnexus.node.member.mempool import Mempool, QueueLimits
+from bitnexus.node.member.pending_submissions import PendingSubmissions, Submission
 from bitnexus.node.member.route import Route
 from bitnexus.node.member.sealing_pace import SMALL_PIPELINE_BLOCKS, SealingPace
-
-if TYPE_CHECKING:
-    from collections import Counter
-    from collections.abc import Callable, Collection, Mapping, Sequence
-
-    from bitnexus.consensus.messages import Forward, MemberId
-    from bitnexus.consensus.raft import Raft
-    from bitnexus.node.member.books import MemberBooks, Sealed
-    from bitnexus.node.member.mempool import QueueLimits
-    from bitnexus.node.member.pending_submissions import PendingSubmissions, Submission
-    from bitnexus.storage.index.recent import Lookup
+from bitnexus.storage.index.recent import Lookup
 
 PIPELINE_BLOCKS: Final = 16
 RECOVERY_US: Final = 1_000_000

@@ -8,8 +8,6 @@ An older leader drops a forward with such an author, whereas it would ignore a n
 the lock unchecked. A marked request must be an ordered batch, which has a forward of its own.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from bitnexus.consensus.decisions import AUTHOR

@@ -1,15 +1,11 @@
 """Finds the members' addresses in the chain, or in `join.json` while that file is newer."""
 
-from __future__ import annotations
+from collections.abc import Mapping
+from typing import Final, Protocol
 
-from typing import TYPE_CHECKING, Final, Protocol
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from bitnexus.consensus.membership.history import Roster
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.consensus.messages import MemberId
+from bitnexus.consensus.membership.history import Roster
+from bitnexus.consensus.membership.members import Member
+from bitnexus.consensus.messages import MemberId
 
 MAX_FORMER_ADDRESSES: Final = 3
 """The number of previous addresses that are tried for a member that has moved."""

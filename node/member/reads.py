@@ -8,19 +8,13 @@ A read never joins a request in flight. A follower's request is its own confirma
 nothing for a read that began after the request was sent.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable
+from typing import NamedTuple
 
 from bitnexus.consensus.leadership import MAX_READ_ROUNDS
-from bitnexus.consensus.ready import NEVER_US
+from bitnexus.consensus.ready import NEVER_US, ConfirmedRead
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.consensus.ready import ConfirmedRead
-
-    OnApplied = Callable[[int], None]
+type OnApplied = Callable[[int], None]
 
 
 class _ReadRequest(NamedTuple):

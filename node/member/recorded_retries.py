@@ -1,15 +1,11 @@
 """Settles a client's retry of a recorded transaction with the original receipt."""
 
-from __future__ import annotations
+from typing import Final
 
-from typing import TYPE_CHECKING, Final
-
+from bitnexus.consensus.log import Log
 from bitnexus.node.member.effects import RecordedRetry
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.log import Log
-    from bitnexus.node.member.pending_submissions import Submission
-    from bitnexus.storage.index.recent import Place
+from bitnexus.node.member.pending_submissions import Submission
+from bitnexus.storage.index.recent import Place
 
 COMPARED_BYTES_PER_PUMP: Final = 1 << 20
 """The stored bytes with which one pump compares retries. This takes at most about 5 ms."""

@@ -20,21 +20,16 @@ refused. A write is reported as refused only if no copy of it can commit, so eac
 every copy in `PendingSubmissions`, and a resent write waits for its receipt or its deadline.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right, insort
+from collections.abc import Iterable, Sequence
 from itertools import filterfalse
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.member.backoff import Backoff
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from bitnexus.node.member.pending_submissions import PendingSubmissions, Submission
-    from bitnexus.node.member.route import Route
+from bitnexus.node.member.pending_submissions import PendingSubmissions, Submission
+from bitnexus.node.member.route import Route
 
 RESEND_US: Final = 1_000_000
 """The initial delay before an unsettled transaction is resent; see `backoff.py`."""

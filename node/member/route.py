@@ -5,16 +5,10 @@ its `Intake`, and a follower's route is its `Forwarding`. `PendingSubmissions` k
 every unsettled transaction, so a route may lose anything that it holds.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Mapping, Sequence
 
 from bitnexus.consensus.ready import NEVER_US
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from bitnexus.node.member.pending_submissions import Submission
+from bitnexus.node.member.pending_submissions import Submission
 
 
 class Route:

@@ -12,8 +12,6 @@ less often, with exponential backoff, if the clients do not submit again in time
 waits for another batch that is being decoded.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 SMALL_PIPELINE_BLOCKS: Final = 2

@@ -5,19 +5,15 @@ block. A valid block can hold 10,000 signatures, which take longer to verify tha
 timeout. Each pump therefore verifies one slice, and the block waits until all its slices are done.
 """
 
-from __future__ import annotations
-
 from collections import deque
+from collections.abc import Sequence
 from hashlib import sha256
 from itertools import compress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.accounts.operations import MAX_SIGNATURES
 from bitnexus.consensus.accounts.signatures import verify_signatures
 from bitnexus.consensus.payload import InvalidTransactionError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 SIGNATURES_PER_SLICE: Final = 100
 """Each signature takes 60 to 100 µs."""

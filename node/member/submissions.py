@@ -13,32 +13,24 @@ An ordered batch is accepted or refused as a whole. Each copy holds all of its u
 transactions, in order, and the batch is never sent again after a refusal or a timeout of a part.
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from itertools import islice, repeat
-from typing import TYPE_CHECKING
 
 from bitnexus.consensus.accounts.operations import decode_operation
 from bitnexus.consensus.accounts.rules import reopens
-from bitnexus.consensus.block import MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS
+from bitnexus.consensus.block import MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS, Block
+from bitnexus.consensus.log import Log
+from bitnexus.consensus.messages import ForwardRefusal
 from bitnexus.node.member.build_outcome import no_space, queue_full
 from bitnexus.node.member.forwarding import settle_refusal
 from bitnexus.node.member.lock_guard import GUARD_MARK
-from bitnexus.node.member.pending_submissions import PendingSubmissions, Waiter
+from bitnexus.node.member.mempool import QueueLimits
+from bitnexus.node.member.pending_submissions import PendingSubmissions, Submission, Waiter
 from bitnexus.node.member.recorded_retries import RecordedRetries
 from bitnexus.node.member.resends import Resends
 from bitnexus.node.member.route import Route
 from bitnexus.node.protocol.outcomes import Wait
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.log import Log
-    from bitnexus.consensus.messages import ForwardRefusal
-    from bitnexus.node.member.mempool import QueueLimits
-    from bitnexus.node.member.pending_submissions import Submission
-    from bitnexus.storage.index.recent import Lookup, Place
+from bitnexus.storage.index.recent import Lookup, Place
 
 
 class Submissions:

@@ -4,16 +4,10 @@ Submissions that arrive within one event-loop iteration reach the replica togeth
 submissions count as load, like the transactions that the replica holds.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
+from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.effects import Load
-
-if TYPE_CHECKING:
-    from bitnexus.node.member.admission import Admission
-    from bitnexus.node.member.pending_submissions import Submission
-    from bitnexus.node.member.replica import Replica
+from bitnexus.node.member.pending_submissions import Submission
+from bitnexus.node.member.replica import Replica
 
 
 class SubmitQueue:

@@ -5,14 +5,11 @@ so it is never evicted before the hold. A cached hold without a cached change th
 follow-up. The same is true for any transfer from a block that the cache `covers`.
 """
 
-from __future__ import annotations
-
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from bitnexus.consensus.accounts.blocks import BlockChanges
-    from bitnexus.consensus.accounts.results import StatusChange
+from bitnexus.consensus.accounts.blocks import BlockChanges
+from bitnexus.consensus.accounts.results import StatusChange
 
 GENERATION_BYTES: Final = 32 << 20
 """The memory of one generation: about 70,000 holds, or 45,000 holds with their captures."""

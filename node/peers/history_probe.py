@@ -4,13 +4,12 @@ The request needs no token and checks no certificate, because a restored cluster
 response is therefore untrusted. Only its `changes` can be verified (`node.proofs.recoveries`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta
@@ -21,17 +20,11 @@ from bitnexus.node.peers.http_place import is_unspecified
 from bitnexus.node.peers.probe import probe
 from bitnexus.node.protocol.json_types import Hash, Shape
 from bitnexus.node.system.aio.futures import resolver
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.consensus.membership.members import Member
+lazy from bitnexus.consensus.membership.members import Member
 
 HISTORY_PATH: Final = "/api/v1/cluster/history"
 MAX_HISTORY_BYTES: Final = 4 << 20
 """The size limit of a response. It allows for more than a thousand membership changes."""
-
-_Result = TypeVar("_Result")
 
 
 class ClusterHistory(Shape, frozen=True, kw_only=True):
@@ -79,10 +72,10 @@ def is_serving(
     return False
 
 
-def start_request(request: Callable[[], _Result]) -> asyncio.Future[_Result | None]:
+def start_request[Result](request: Callable[[], Result]) -> asyncio.Future[Result | None]:
     """Run a request on a daemon thread, because a name lookup cannot be interrupted."""
     loop = asyncio.get_running_loop()
-    done: asyncio.Future[_Result | None] = loop.create_future()
+    done: asyncio.Future[Result | None] = loop.create_future()
     resolve = resolver(done)
 
     def work() -> None:

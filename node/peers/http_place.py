@@ -3,15 +3,10 @@
 The chain's rules allow this, because a loopback or wildcard address differs from host to host.
 """
 
-from __future__ import annotations
-
 import ipaddress
-from typing import TYPE_CHECKING
 
 from bitnexus.node.config import is_loopback, join_address, split_address
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.membership.members import Member
+lazy from bitnexus.consensus.membership.members import Member
 
 
 def share_http(one: Member, other: Member) -> bool:

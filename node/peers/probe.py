@@ -1,7 +1,5 @@
 """Sends a single blocking GET request to a node, to check if it runs, and in which cluster."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException, HTTPSConnection

@@ -6,12 +6,9 @@ must run `bitnexus node rejoin`. A refusal proves nothing: a new node is also re
 added, and a removed node may be refused too. The advice is therefore conditional.
 """
 
-from __future__ import annotations
+from typing import Final, NamedTuple
 
-from typing import TYPE_CHECKING, Final, NamedTuple
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.messages import MemberId
+from bitnexus.consensus.messages import MemberId
 
 RECENT_S: Final = 3.0
 """How long a refusal counts. A refused node connects again at least twice per second."""

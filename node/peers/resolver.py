@@ -6,25 +6,19 @@ link cannot connect. The last result stays in use until a lookup succeeds again,
 outage breaks no connection.
 """
 
-from __future__ import annotations
-
+import asyncio
 import ipaddress
 import socket
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final
 
 from bitnexus.node.config import join_address, split_address
-from bitnexus.node.system.aio.zmq_loop import cause_of
+from bitnexus.node.system.aio.zmq_loop import SocketHub, cause_of
 
-if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Callable
-
-    from bitnexus.node.system.aio.zmq_loop import SocketHub
-
-    ResolveFunction: TypeAlias = Callable[[str, int], tuple[str, ...]]
+type ResolveFunction = Callable[[str, int], tuple[str, ...]]
 
 _LOOKUP_MS: Final = 100
 _LOOKUP_MAX_MS: Final = 2_000

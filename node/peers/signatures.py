@@ -3,8 +3,6 @@
 Raft does not depend on them.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 from typing import Annotated, Final
 

@@ -12,38 +12,31 @@ sender is the User-Id that `node.peers.zap` attached to its connection. An unusa
 reported and retried, and never stops the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import socket
 import time
+from collections.abc import Callable, Collection, Mapping
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import zmq
 
+from bitnexus.consensus.messages import MemberId
 from bitnexus.node.config import split_address
-from bitnexus.node.keys.identity import curve_public_z85
+from bitnexus.node.keys.identity import Identity, curve_public_z85
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.link import HANDSHAKE_MS, Link, LinkSettings
 from bitnexus.node.peers.refusals import RECENT_S, Refusals
-from bitnexus.node.peers.resolver import PeerAddress, Resolver, look_up
+from bitnexus.node.peers.resolver import PeerAddress, ResolveFunction, Resolver, look_up
 from bitnexus.node.peers.zap import ZAP_DOMAIN, ZAP_ENDPOINT, ZapAuthenticator, user_id
 from bitnexus.node.system.aio.failure_guard import FailureGuard
 from bitnexus.node.system.aio.zmq_loop import Monitor, Reader, SocketHub, cause_of
 from bitnexus.node.system.listen_address import supported_host
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping
-
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.node.keys.identity import Identity
-    from bitnexus.node.peers.resolver import ResolveFunction
 
 _log = get_logger("node")
 CLUSTER_ID_BYTES: Final = 32

@@ -4,18 +4,13 @@ libzmq sends one request per connection, after the CURVE handshake has proved th
 its key (RFC 27/ZAP, RFC 26/CURVEZMQ). This module does no I/O; the transport owns the socket.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
 
 from zmq.utils import z85
 
+from bitnexus.consensus.messages import MemberId
 from bitnexus.node.keys.identity import curve_public_z85
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from bitnexus.consensus.messages import MemberId
 
 ZAP_ENDPOINT: Final = "inproc://zeromq.zap.01"
 ZAP_DOMAIN: Final = b"peers"

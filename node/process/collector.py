@@ -4,21 +4,17 @@ Python's collector counts objects instead of bytes, so a few thousand cycles tha
 request would never start a collection. Requests leave no known cycles, and this is the backstop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import mmap
 import os
 import time
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.node.system.allocator import release_freed_memory
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 GROWTH_BYTES: Final = 64 << 20
 CHECK_INTERVAL_S: Final = 0.2

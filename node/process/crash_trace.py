@@ -4,18 +4,14 @@ A start checks only some pages of a large store. LMDB trusts the others, and a d
 the process with a signal. Without this record, each restart would crash at the same read.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import os
 import re
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 TRACE_FILE: Final = "crash-trace"
 """The stack of the thread that crashed in the last run. The file is empty after any other end."""

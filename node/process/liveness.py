@@ -4,22 +4,18 @@ A supervisor with a liveness probe, such as the kubelet, would otherwise kill th
 kernel would discard the open file.
 """
 
-from __future__ import annotations
-
 import asyncio
+import ssl
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.node.api.http.listener import ListenError, listen
 from bitnexus.node.api.messages.problems import ProblemKind, problem_reply, retryable_problem
 from bitnexus.node.api.messages.reply import json_reply
 from bitnexus.node.protocol.shapes import Health
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    import ssl
-    from collections.abc import AsyncIterator
 
 _TIMEOUT_S: Final = 10.0
 _READ_BYTES: Final = 1 << 16

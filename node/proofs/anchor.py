@@ -10,11 +10,11 @@ Without a policy, the signer is still trusted, and a malicious member can sign a
 With a policy, the head needs the signatures of a quorum (`node.proofs.quorum`).
 """
 
-from __future__ import annotations
-
 from codecs import BOM_UTF8
+from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -22,6 +22,7 @@ from bitnexus.consensus.block import (
     FORMAT_VERSION,
     HASH_BYTES,
     MAX_TIMESTAMP_US,
+    Block,
     InvalidBlockError,
     block_from_parts,
     check_content,
@@ -29,33 +30,30 @@ from bitnexus.consensus.block import (
 )
 from bitnexus.consensus.membership.changes import ChangeKind, is_membership_change
 from bitnexus.consensus.membership.history import Roster
+from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.merkle import leaf_hash, verify_inclusion
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.proofs.cosignatures import verify_cosignatures
+from bitnexus.node.proofs.cosignatures import Cosignature, verify_cosignatures
 from bitnexus.node.proofs.errors import PolicyError
 from bitnexus.node.proofs.errors import ProofError as ProofError  # noqa: PLC0414 - exported here
 from bitnexus.node.proofs.policy import Policy
-from bitnexus.node.proofs.quorum import quorum_of
-from bitnexus.node.proofs.signed_head import HeadError, approval_text, origin_of, parse_head
+from bitnexus.node.proofs.quorum import Quorum, quorum_of
+from bitnexus.node.proofs.shapes import AnyProof, SealedHeader
+from bitnexus.node.proofs.signed_head import (
+    Head,
+    HeadError,
+    SignedHead,
+    approval_text,
+    origin_of,
+    parse_head,
+)
 from bitnexus.node.protocol.input.identifiers import HashLike, to_hash
 from bitnexus.node.protocol.json_types import load_unique
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Sequence
-    from collections.abc import Set as AbstractSet
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.proofs.cosignatures import Cosignature
-    from bitnexus.node.proofs.quorum import Quorum
-    from bitnexus.node.proofs.shapes import AnyProof, SealedHeader
-    from bitnexus.node.proofs.signed_head import Head, SignedHead
 
 MAX_PROOF_BYTES: Final = 16 << 20
 """The size limit for a proof or one page of it. It allows for a thousand membership changes."""
 
 _INCOMPLETE: Final = "it is incomplete, because its JSON is truncated. Copy or fetch it again"
-_Shape = TypeVar("_Shape")
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +128,7 @@ def proof_bytes(raw: object) -> bytes:
     raise TypeError(f"the proof must be JSON text as bytes or str, not {type(raw).__name__}")
 
 
-def decode_proof(raw: bytes | str, shape: type[_Shape]) -> _Shape:
+def decode_proof[Shape](raw: bytes | str, shape: type[Shape]) -> Shape:
     """Decode a proof's JSON. Raises ProofError."""
     raw = proof_bytes(raw)
     if len(raw) > MAX_PROOF_BYTES:

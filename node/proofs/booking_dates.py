@@ -4,30 +4,23 @@ Any later entry can carry an earlier booking date, so only the whole history sho
 complete. `node/web/booking_dates.js` applies the same rules.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from bitnexus.consensus.accounts.held_amounts import held_change
 from bitnexus.consensus.accounts.operations import FollowUp, Movement
-from bitnexus.consensus.accounts.results import PeriodLock
+from bitnexus.consensus.accounts.results import AccountState, PeriodLock
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.decisions import ACCEPTED
+from bitnexus.node.proofs.anchor import Anchor
 from bitnexus.node.proofs.date_warnings import day_of
-from bitnexus.node.proofs.decisions import check_disclosure
+from bitnexus.node.proofs.decisions import Disclosed, check_disclosure
 from bitnexus.node.proofs.errors import ProofError
-from bitnexus.node.proofs.shapes import DAY_PATTERN
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.accounts.results import AccountState
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.proofs.anchor import Anchor
-    from bitnexus.node.proofs.decisions import Disclosed
-    from bitnexus.node.proofs.shapes import BookingPeriod, LockBlock
+from bitnexus.node.proofs.shapes import DAY_PATTERN, BookingPeriod, LockBlock
 
 _DAY: Final = re.compile(DAY_PATTERN)
 _LAST_DAY: Final = "9999-99-99"

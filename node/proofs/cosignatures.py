@@ -7,29 +7,24 @@ Public keys are exchanged as verifier keys, or vkeys (C2SP `signed-note`):
     <name>+<key id in hex>+<base64 of the signature type and the public key>
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+from nacl.signing import SigningKey
 
 from bitnexus.consensus.block import MAX_TIMESTAMP_US, SIGNATURE_BYTES
 from bitnexus.node.proofs.signed_head import (
     ED25519,
     KEY_ID_BYTES,
     HeadError,
+    SignedHead,
     from_base64,
     is_valid_signature,
     key_id,
     signature_line,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from nacl.signing import SigningKey
-
-    from bitnexus.node.proofs.signed_head import SignedHead
 
 COSIGNATURE: Final = b"\x04"
 """The signed-note signature type for timestamped Ed25519 cosignatures."""

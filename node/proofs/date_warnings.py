@@ -5,15 +5,11 @@ one direction is dated in a period, the period shows a balance that never existe
 returns its warnings as messages by code.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from collections.abc import Collection
+from typing import Final
 
 from bitnexus.consensus.accounts.amounts import format_units
 from bitnexus.node.protocol.input.times import time_text
-
-if TYPE_CHECKING:
-    from collections.abc import Collection
 
 LATE_DAYS: Final = 45
 """An entry for the first day of a month is not late if the month is closed by the 15th."""

@@ -5,14 +5,13 @@ therefore derived only from the parts that are present, never from the absence o
 clients' signatures on a disclosed operation are verified too, so they do not depend on any node.
 """
 
-from __future__ import annotations
-
 from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from dataclasses import field as dataclass_field
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any, Final, Literal, get_args
+from typing import Any, Final, Literal, get_args
 from uuid import UUID
 
 import msgspec
@@ -22,9 +21,11 @@ from bitnexus.consensus.accounts.operations import (
     MAX_SIGNATURES,
     Condition,
     Expire,
+    Frozen,
     Increase,
     LockPeriod,
     Open,
+    Operation,
     Posting,
     Record,
     TransferTerms,
@@ -38,40 +39,34 @@ from bitnexus.consensus.accounts.results import (
     Decision,
     DeclineFacts,
     DeclineReason,
+    Result,
     StatusChange,
 )
 from bitnexus.consensus.accounts.signatures import verify_signatures
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.decisions import EFFECTIVE, ITEMIZED, SALT_BYTES, decode_stored
+from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.merkle import leaf_hash
 from bitnexus.consensus.payload import ENCODER, InvalidTransactionError
 from bitnexus.node.proofs.anchor import (
     ProofError,
+    Recovery,
     check_anchor,
     check_leaf,
     decode_proof,
     from_hex,
     signers_of,
 )
+from bitnexus.node.proofs.cosignatures import Cosignature
 from bitnexus.node.proofs.date_warnings import decision_warnings
 from bitnexus.node.proofs.disclosure import owner_of
 from bitnexus.node.proofs.errors import PaymentError, PolicyError
 from bitnexus.node.proofs.parts import describe_operation, read_operation, read_result
-from bitnexus.node.proofs.shapes import AUTHOR_FORMAT, DecisionProof
+from bitnexus.node.proofs.policy import Policy
+from bitnexus.node.proofs.shapes import AUTHOR_FORMAT, DecisionProof, Disclosure
+from bitnexus.node.proofs.signed_head import Head
+from bitnexus.node.protocol.input.identifiers import HashLike
 from bitnexus.node.protocol.public_keys import to_public_key
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping
-
-    from bitnexus.consensus.accounts.operations import Frozen, Operation
-    from bitnexus.consensus.accounts.results import Result
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.proofs.anchor import Recovery
-    from bitnexus.node.proofs.cosignatures import Cosignature
-    from bitnexus.node.proofs.policy import Policy
-    from bitnexus.node.proofs.shapes import Disclosure
-    from bitnexus.node.proofs.signed_head import Head
-    from bitnexus.node.protocol.input.identifiers import HashLike
 
 Outcome = Literal[
     "posted", "recorded", "applied", "declined", "held", "voided", "expired", "undisclosed", "empty"

@@ -1,7 +1,5 @@
 """The errors of verifying a proof, and of collecting its signatures."""
 
-from __future__ import annotations
-
 from bitnexus.consensus.errors import PicklableError
 from bitnexus.node.protocol.errors import LedgerError
 from bitnexus.node.system.printable import printable

@@ -3,10 +3,9 @@
 `node/web/decision_parts.js` accepts exactly the same encodings.
 """
 
-from __future__ import annotations
-
 import re
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterable
+from typing import Any, Final
 from uuid import UUID
 
 import msgspec
@@ -18,6 +17,9 @@ from bitnexus.consensus.accounts.operations import (
     OPTIONS_OF,
     LockPeriod,
     Open,
+    Operation,
+    Options,
+    Posting,
     RecordTerms,
     TransferTerms,
     Update,
@@ -28,6 +30,7 @@ from bitnexus.consensus.accounts.results import (
     AccountState,
     Amounts,
     DeclineFacts,
+    Result,
     StatusChange,
     decode_result,
     encode_result,
@@ -37,12 +40,6 @@ from bitnexus.consensus.decisions import SALT_BYTES
 from bitnexus.consensus.payload import InvalidTransactionError, check_payload
 from bitnexus.consensus.transaction import TRANSACTION_ID_BYTES
 from bitnexus.node.protocol.input.times import time_text
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.consensus.accounts.operations import Operation, Options, Posting
-    from bitnexus.consensus.accounts.results import Result
 
 _AMOUNT: Final = re.compile(r"-?[0-9]{1,38}(\.[0-9]{1,18})?")
 

@@ -3,28 +3,21 @@
 `tools/client/typescript/src/payments.ts` applies the same rules in the same order.
 """
 
-from __future__ import annotations
-
+from collections.abc import Collection
 from dataclasses import replace
 from decimal import Decimal
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.accounts.operations import check_currency
 from bitnexus.consensus.decisions import ACCEPTED
 from bitnexus.consensus.payload import InvalidTransactionError
-from bitnexus.node.proofs.decisions import OUTCOMES, verify_decision
+from bitnexus.node.proofs.decisions import OUTCOMES, NetAmount, ProvedDecision, verify_decision
 from bitnexus.node.proofs.errors import PaymentError, ProofError
+from bitnexus.node.proofs.policy import Policy
 from bitnexus.node.proofs.shapes import DECISION_FORMATS, STATEMENT_FORMATS
 from bitnexus.node.proofs.verify import format_of, verify_proof
-from bitnexus.node.protocol.input.operations import amount_text
-
-if TYPE_CHECKING:
-    from collections.abc import Collection
-
-    from bitnexus.node.proofs.decisions import NetAmount, ProvedDecision
-    from bitnexus.node.proofs.policy import Policy
-    from bitnexus.node.protocol.input.identifiers import HashLike
-    from bitnexus.node.protocol.input.operations import AmountLike
+from bitnexus.node.protocol.input.identifiers import HashLike
+from bitnexus.node.protocol.input.operations import AmountLike, amount_text
 
 _NOT_PAYMENTS: Final = {
     "declined": "the request was declined, and no money moved",

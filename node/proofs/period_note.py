@@ -5,20 +5,16 @@ therefore sign the period's balances and the list of its entries. Each page has 
 neither signing nor verifying ever needs more than one page. Signed cursors link the pages.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from bitnexus.consensus.accounts.results import AccountState
 from bitnexus.node.proofs.shapes import PeriodRow, PeriodSummary
 from bitnexus.node.proofs.signed_head import Head
 
-if TYPE_CHECKING:
-    from bitnexus.consensus.accounts.results import AccountState
-
 _ORIGIN: Final = "bitnexus-period/"
-_Place = tuple[int, int]
+type _Place = tuple[int, int]
 
 
 class Cursor(NamedTuple):

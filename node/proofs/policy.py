@@ -1,22 +1,16 @@
 """The verifier's policy: whose signatures a head needs before a proof is accepted."""
 
-from __future__ import annotations
-
 import json
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from bitnexus.node.proofs.cosignatures import MAX_WITNESSES, VerifierKey, parse_vkey
-from bitnexus.node.protocol.input.identifiers import to_hash
+from bitnexus.node.protocol.input.identifiers import HashLike, to_hash
 from bitnexus.node.protocol.input.texts import plain_text
 from bitnexus.node.system.files.text import decode_text
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.node.protocol.input.identifiers import HashLike
 
 MAX_POLICY_BYTES: Final = 64 << 10
 

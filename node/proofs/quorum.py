@@ -7,21 +7,14 @@ trusted set of voters is therefore a set that the cluster really had, even if a 
 Any earlier trusted set may approve a change, because a proof could also omit the later changes.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterable, Mapping
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
+from bitnexus.consensus.membership.history import Roster
+from bitnexus.consensus.membership.members import Member
 from bitnexus.node.proofs.errors import PolicyError
-from bitnexus.node.proofs.policy import majority_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-    from collections.abc import Set as AbstractSet
-
-    from bitnexus.consensus.membership.history import Roster
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.proofs.policy import Policy
+from bitnexus.node.proofs.policy import Policy, majority_of
 
 
 @dataclass(frozen=True, slots=True)

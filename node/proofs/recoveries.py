@@ -6,14 +6,13 @@ so a key that the verifier's own chain has retired must not have sealed any bloc
 that chain. A removed member or a replaced recovery key therefore cannot produce valid evidence.
 """
 
-from __future__ import annotations
-
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from bitnexus.consensus.block import (
+    Block,
     InvalidBlockError,
     Rule,
     check_content,
@@ -28,12 +27,7 @@ from bitnexus.consensus.membership.changes import (
 )
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.payload import DECODE_ERRORS
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.chain.contract import Chain
+from bitnexus.storage.chain.contract import Chain
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,8 +4,6 @@ Hashed and signed data is included as its exact bytes, in hex, so that a verifie
 bytes that it has hashed.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 from msgspec import UNSET, Meta, UnsetType
@@ -13,8 +11,8 @@ from msgspec import UNSET, Meta, UnsetType
 from bitnexus.consensus.block import MAX_TIMESTAMP_US
 from bitnexus.node.protocol.json_types import Hash, Index, Position, Shape, TransactionId
 
-ProofFormat = Literal["bitnexus-proof/1", "bitnexus-proof/2", "bitnexus-proof/3"]
-StatementFormat = Literal[
+type ProofFormat = Literal["bitnexus-proof/1", "bitnexus-proof/2", "bitnexus-proof/3"]
+type StatementFormat = Literal[
     "bitnexus-statement/1",
     "bitnexus-statement/2",
     "bitnexus-statement/3",
@@ -247,7 +245,7 @@ class StatementPage(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True
         return "date", self.booking.from_date, self.booking.to_date
 
 
-AnyProof = Proof | DecisionProof | StatementPage
+type AnyProof = Proof | DecisionProof | StatementPage
 
 
 class Consistency(Shape, frozen=True, kw_only=True):

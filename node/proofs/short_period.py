@@ -3,28 +3,22 @@
 `node/web/short_period.js` applies the same rules in the same order.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from bitnexus.node.proofs.anchor import read_note
-from bitnexus.node.proofs.booking_dates import booking_date
+from bitnexus.consensus.accounts.results import AccountState
+from bitnexus.consensus.block import Block
+from bitnexus.consensus.membership.members import Member
+from bitnexus.node.proofs.anchor import Anchor, read_note
+from bitnexus.node.proofs.booking_dates import ProvedLock, booking_date
+from bitnexus.node.proofs.decisions import Disclosed
 from bitnexus.node.proofs.errors import ProofError
 from bitnexus.node.proofs.period_note import period_text
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.accounts.results import AccountState
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.proofs.anchor import Anchor
-    from bitnexus.node.proofs.booking_dates import ProvedLock
-    from bitnexus.node.proofs.decisions import Disclosed
-    from bitnexus.node.proofs.shapes import BookingPeriod, PeriodRow, PeriodSummary, StatementPage
+from bitnexus.node.proofs.shapes import BookingPeriod, PeriodRow, PeriodSummary, StatementPage
 
 _shared_figures: Final = attrgetter(
     *("timestamp_us", "currency", "decimals", "recorded_balance"),

@@ -12,27 +12,20 @@ which never change, so two heads from an honest member are always consistent.
     — bitnexus-ledger/<cluster id in hex> <base64 of 4 bytes of key id and 64 of signature>
 """
 
-from __future__ import annotations
-
 import binascii
 import re
 from base64 import b64decode, b64encode
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from nacl.exceptions import BadSignatureError
-from nacl.signing import VerifyKey
+from nacl.signing import SigningKey, VerifyKey
 
 from bitnexus.consensus.block import HASH_BYTES, SIGNATURE_BYTES
+from bitnexus.node.protocol.input.identifiers import HashLike
 from bitnexus.node.protocol.public_keys import to_public_key
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-
-    from nacl.signing import SigningKey
-
-    from bitnexus.node.protocol.input.identifiers import HashLike
 
 MAX_NOTE_BYTES: Final = 64 << 10
 """The size limit for a signed note, which allows for 16 signatures of the largest type."""

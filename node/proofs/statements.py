@@ -13,30 +13,40 @@ period (`booking_dates.py`). A short proof has only the period, and relies on th
 notes instead of consecutive versions (`short_period.py`).
 """
 
-from __future__ import annotations
-
 import re
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from dataclasses import field as dataclass_field
 from decimal import Decimal
 from io import BytesIO
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal
+from typing import Any, BinaryIO, Final, Literal
 from uuid import UUID
 
 from msgspec import UNSET
 
 from bitnexus.consensus.accounts.amounts import format_units
-from bitnexus.consensus.block import MAX_TIMESTAMP_US
+from bitnexus.consensus.accounts.results import AccountState
+from bitnexus.consensus.block import MAX_TIMESTAMP_US, Block
 from bitnexus.consensus.decisions import EFFECTIVE
+from bitnexus.consensus.membership.members import Member
 from bitnexus.node.proofs.anchor import (
     MAX_PROOF_BYTES,
+    Anchor,
     ProofError,
+    Recovery,
     check_anchor,
     decode_proof,
     proof_bytes,
     read_note,
 )
-from bitnexus.node.proofs.booking_dates import BookingOrder, booking_date, check_lock, lock_warning
+from bitnexus.node.proofs.booking_dates import (
+    BookingOrder,
+    ProvedLock,
+    booking_date,
+    check_lock,
+    lock_warning,
+)
+from bitnexus.node.proofs.cosignatures import Cosignature
 from bitnexus.node.proofs.date_warnings import (
     LateEntries,
     balance_warning,
@@ -44,24 +54,12 @@ from bitnexus.node.proofs.date_warnings import (
     period_warning,
     transfer_warning,
 )
-from bitnexus.node.proofs.decisions import ProvedBalance, check_disclosure
+from bitnexus.node.proofs.decisions import Disclosed, Outcome, ProvedBalance, check_disclosure
+from bitnexus.node.proofs.policy import Policy
 from bitnexus.node.proofs.shapes import SHORT_FORMATS, StatementPage, statement_format
 from bitnexus.node.proofs.short_period import ShortPeriod
-from bitnexus.node.proofs.signed_head import newest_text
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.consensus.accounts.results import AccountState
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.proofs.anchor import Anchor, Recovery
-    from bitnexus.node.proofs.booking_dates import ProvedLock
-    from bitnexus.node.proofs.cosignatures import Cosignature
-    from bitnexus.node.proofs.decisions import Disclosed, Outcome
-    from bitnexus.node.proofs.policy import Policy
-    from bitnexus.node.proofs.signed_head import Head
-    from bitnexus.node.protocol.input.identifiers import HashLike
+from bitnexus.node.proofs.signed_head import Head, newest_text
+from bitnexus.node.protocol.input.identifiers import HashLike
 
 _NOTE_TIME: Final = re.compile(r"\n([0-9]{1,18})\n\Z")
 _SHARED_FIELDS: Final = ("account", "balance_only", "from_us", "to_us", "booking", "format")

@@ -1,19 +1,24 @@
 """Verifies the inclusion proof of a record, and consistency proofs, offline and without any I/O."""
 
-from __future__ import annotations
-
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 import msgspec
 
-from bitnexus.consensus.block import HASH_BYTES, InvalidTransactionError, check_transaction
+from bitnexus.consensus.block import (
+    HASH_BYTES,
+    InvalidTransactionError,
+    Transaction,
+    check_transaction,
+)
 from bitnexus.consensus.membership.changes import ChangeKind
+from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.merkle import verify_consistency
 from bitnexus.node.proofs.anchor import (
     MAX_PROOF_BYTES,
     ProofError,
+    Recovery,
     check_anchor,
     check_leaf,
     decode_proof,
@@ -23,21 +28,24 @@ from bitnexus.node.proofs.anchor import (
     read_path,
     signers_of,
 )
-from bitnexus.node.proofs.decisions import OUTCOMES, require_signers, verify_decision
-from bitnexus.node.proofs.shapes import DECISION_FORMATS, STATEMENT_FORMATS, Consistency, Proof
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping
-
-    from bitnexus.consensus.block import Transaction
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.proofs.anchor import Recovery
-    from bitnexus.node.proofs.cosignatures import Cosignature
-    from bitnexus.node.proofs.decisions import ProvedDecision
-    from bitnexus.node.proofs.policy import Policy
-    from bitnexus.node.proofs.shapes import MembersBlock, ProofFormat
-    from bitnexus.node.proofs.signed_head import Head, SignedHead
-    from bitnexus.node.protocol.input.identifiers import HashLike
+from bitnexus.node.proofs.cosignatures import Cosignature
+from bitnexus.node.proofs.decisions import (
+    OUTCOMES,
+    ProvedDecision,
+    require_signers,
+    verify_decision,
+)
+from bitnexus.node.proofs.policy import Policy
+from bitnexus.node.proofs.shapes import (
+    DECISION_FORMATS,
+    STATEMENT_FORMATS,
+    Consistency,
+    MembersBlock,
+    Proof,
+    ProofFormat,
+)
+from bitnexus.node.proofs.signed_head import Head, SignedHead
+from bitnexus.node.protocol.input.identifiers import HashLike
 
 __all__ = [
     "MAX_PROOF_BYTES",

@@ -1,7 +1,5 @@
 """The part of `GET /api/v1/access` with which a command detects an outdated access file."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

@@ -1,7 +1,5 @@
 """The JSON results of batches and balance samples, and the decoders of a batch's items."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from typing import Annotated, Any, Final, Literal, cast
 

@@ -5,8 +5,6 @@ in its minor unit. A float is not an exact amount. `node/web/money.js` and the q
 docs/examples/records.sql implement the same rule.
 """
 
-from __future__ import annotations
-
 import re
 from decimal import Context, Decimal, Inexact, InvalidOperation
 from typing import Final, NamedTuple, TypeGuard

@@ -1,7 +1,5 @@
 """The size limits of a request."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from bitnexus.node.protocol.problem_kinds import ProblemKind, fault_error

@@ -1,7 +1,5 @@
 """The base classes of the errors of `Node` and of the clients. A decline belongs to both."""
 
-from __future__ import annotations
-
 from bitnexus.consensus.errors import PicklableError
 
 

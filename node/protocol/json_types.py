@@ -1,7 +1,5 @@
 """The JSON types that the HTTP API and proof files share."""
 
-from __future__ import annotations
-
 import datetime as dt
 import json
 from typing import TYPE_CHECKING, Annotated, Any

@@ -3,14 +3,21 @@
 A recorded transfer, hold or follow-up is a `Transfer`. Every other result is an `OperationResult`.
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from decimal import Decimal
-from typing import TYPE_CHECKING, Annotated, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 from msgspec import Meta
 
-from bitnexus.node.protocol.account_types import Account, DeclinedError, Posting, Transfer
+from bitnexus.node.protocol.account_types import (
+    Account,
+    DeclinedError,
+    DeclineReason,
+    OperationKind,
+    Posting,
+    Transfer,
+    TransferStatus,
+)
 from bitnexus.node.protocol.json_types import (
     Author,
     Hash,
@@ -22,10 +29,6 @@ from bitnexus.node.protocol.json_types import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.node.protocol.account_types import DeclineReason, OperationKind, TransferStatus
-
     _Kind = OperationKind
     _Status = Literal[TransferStatus, "accepted"]
     _Reason = DeclineReason
@@ -68,7 +71,7 @@ class OperationResult(Shape, frozen=True, kw_only=True, omit_defaults=True):
     detail: _Detail | None = None
 
 
-AnyResult: TypeAlias = Transfer | OperationResult
+type AnyResult = Transfer | OperationResult
 
 
 def raise_group_decline(results: Sequence[AnyResult]) -> None:

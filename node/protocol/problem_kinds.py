@@ -3,15 +3,11 @@
 The client library imports this module, so it must not import server code.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterable
 from enum import StrEnum
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
 
 from bitnexus.node.protocol.shapes import Fault, Problem
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 TYPE_PREFIX: Final = "urn:bitnexus:problem:"
 AUDIT_HEADER: Final = "bitnexus-audit"

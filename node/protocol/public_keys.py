@@ -4,8 +4,6 @@ A SubjectPublicKeyInfo of Ed25519 is a fixed prefix and the key, so no ASN.1 par
 needed. Errors never quote the value, because it may be a private key.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from contextlib import suppress

@@ -1,15 +1,9 @@
 """Converts a receipt with binary fields to the struct that clients receive."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from bitnexus.node.protocol import shapes
 from bitnexus.node.protocol.input.times import time_text
 from bitnexus.node.protocol.input.uuid7 import uuid_text
-
-if TYPE_CHECKING:
-    from bitnexus.node.protocol.outcomes import NodeReceipt
+from bitnexus.node.protocol.outcomes import NodeReceipt
 
 
 def receipt_shape(receipt: NodeReceipt) -> shapes.Receipt:

@@ -1,16 +1,12 @@
 """Converts a refused transaction to the problem details that both transports send."""
 
-from __future__ import annotations
-
 import random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
 from bitnexus.node.protocol.problem_kinds import ProblemKind, make_problem
-
-if TYPE_CHECKING:
-    from bitnexus.node.protocol.shapes import Problem
+from bitnexus.node.protocol.shapes import Problem
 
 _KIND_OF_REASON: Final = {
     RefusalReason.CONFLICT: ProblemKind.CONFLICT,

@@ -1,7 +1,5 @@
 """The rights of HTTP clients, in a separate module so that the command line starts quickly."""
 
-from __future__ import annotations
-
 from enum import StrEnum, unique
 from typing import Final
 

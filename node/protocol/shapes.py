@@ -4,8 +4,6 @@ Hashes, keys and signatures are lower-case hex. Ids are UUID strings. Times are 
 microseconds.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 from uuid import UUID
 
@@ -15,6 +13,7 @@ from msgspec import UNSET, Meta, UnsetType
 from bitnexus.consensus.membership.rules import MAX_ADDRESS_BYTES, ChangeRefusal
 from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
 from bitnexus.node.protocol.account_types import Account, PeriodLock, Transfer
+from bitnexus.node.protocol.input.identifiers import IdLike
 from bitnexus.node.protocol.json_types import (
     Author,
     Hash,
@@ -30,8 +29,6 @@ from bitnexus.node.protocol.json_types import (
 from bitnexus.node.protocol.token_types import TOKEN_REFUSALS
 
 if TYPE_CHECKING:
-    from bitnexus.node.protocol.input.identifiers import IdLike
-
     _Id = IdLike
 else:  # the clients convert the other forms before they encode a request
     _Id = UUID

@@ -1,7 +1,5 @@
 """The JSON objects of the token routes, and the secret of a token."""
 
-from __future__ import annotations
-
 import datetime as dt
 import hashlib
 import os
@@ -22,9 +20,9 @@ TOKEN_REFUSALS: Final = (
 )
 """The values of `reason` with which a node refuses an issue or a revocation."""
 
-BookingDays = int | Literal["any"] | None
+type BookingDays = int | Literal["any"] | None
 """The booking days of a new token. None selects the default."""
-TokenStatus = Literal["valid", "expired", "revoked", "blocked"]
+type TokenStatus = Literal["valid", "expired", "revoked", "blocked"]
 _Digest = Annotated[Hash, Meta(max_length=64, title="The SHA-256 of the secret")]
 if TYPE_CHECKING:
     _Moment = dt.datetime

@@ -3,16 +3,12 @@
 The node sums a user's transactions, and the client merges the pages of a long history.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterable
 from decimal import Decimal
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.node.protocol.amounts import EXACT, amount_of
 from bitnexus.node.protocol.shapes import Total
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 _NOTHING: Final = Decimal(0)
 

@@ -1,7 +1,5 @@
 """The pages of the account tree, as the clients return them and HTTP encodes them."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

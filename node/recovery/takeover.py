@@ -5,8 +5,6 @@ for the old site, so it writes to no copy and releases no evidence. It then beco
 never halts or waits for the old site again. The two sites therefore never stop each other.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final, NamedTuple
 

@@ -6,20 +6,19 @@ the chain format that it needs. Set `id` to make a retry safe. Reads are lineari
 raise the errors of `Node.read_barrier` and DamagedBlockError.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import abstractmethod
+from collections.abc import AsyncIterator, Sequence
 from functools import partial
-from types import FunctionType
-from typing import TYPE_CHECKING, Final, Literal, TypeVar, cast
+from typing import Final, Literal, cast
 
 import msgspec
 from msgspec.structs import replace
 
 from bitnexus.consensus.accounts.operations import decode_operation
+from bitnexus.consensus.accounts.results import AccountState
 from bitnexus.consensus.payload import InvalidTransactionError
-from bitnexus.node.books.account_reads import EntryQuery
+from bitnexus.node.books.account_reads import AccountReader, EntryQuery
 from bitnexus.node.books.account_views import Recorded, lock_view, transfer_view
 from bitnexus.node.books.decision_reads import STEP_ROWS
 from bitnexus.node.member.build_outcome import group_refusal
@@ -29,15 +28,17 @@ from bitnexus.node.protocol.account_types import (
     Group,
     PeriodLock,
     Transfer,
+    TrialBalance,
     encode_exact,
 )
 from bitnexus.node.protocol.input.account_patterns import AccountPattern
 from bitnexus.node.protocol.input.account_requests import (
+    NewTransfer,
     check_batch_size,
     encode_transfer,
     signed_as,
 )
-from bitnexus.node.protocol.input.identifiers import describe_id
+from bitnexus.node.protocol.input.identifiers import IdLike, IdSource, describe_id
 from bitnexus.node.protocol.input.operation_lists import (
     Draft,
     ListMethods,
@@ -45,34 +46,24 @@ from bitnexus.node.protocol.input.operation_lists import (
     items_of,
 )
 from bitnexus.node.protocol.input.operations import operation_id_bytes
-from bitnexus.node.protocol.input.signing import sign_all
-from bitnexus.node.protocol.input.times import basis_for, parse_moment
-from bitnexus.node.protocol.input.write_methods import WriteMethods
-from bitnexus.node.protocol.operation_results import OperationResult
-from bitnexus.node.protocol.outcomes import Decided, LedgerError, Refusal, RefusedError
+from bitnexus.node.protocol.input.signing import KeyedSigners, sign_all
+from bitnexus.node.protocol.input.times import By, Moment, TimeLike, basis_for, parse_moment
+from bitnexus.node.protocol.operation_results import AnyResult, OperationResult
+from bitnexus.node.protocol.outcomes import (
+    Decided,
+    LedgerError,
+    Outcome,
+    ReceiptStatus,
+    Refusal,
+    RefusedError,
+)
 from bitnexus.node.runtime.dry_run import DryRun
 from bitnexus.node.runtime.list_results import dry_result, explain_decline, recorded_result
 from bitnexus.node.runtime.lock_order import LockOrder, reopen_advice
 from bitnexus.node.runtime.required_format import require_format_of
 from bitnexus.node.runtime.write_budget import check_budget
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
-
-    from bitnexus.consensus.accounts.results import AccountState
-    from bitnexus.node.books.account_reads import AccountReader
-    from bitnexus.node.protocol.account_types import TrialBalance
-    from bitnexus.node.protocol.input.account_requests import NewTransfer
-    from bitnexus.node.protocol.input.identifiers import IdLike, IdSource
-    from bitnexus.node.protocol.input.signing import KeyedSigners
-    from bitnexus.node.protocol.input.times import By, Moment, TimeLike
-    from bitnexus.node.protocol.input.write_methods import Result
-    from bitnexus.node.protocol.operation_results import AnyResult
-    from bitnexus.node.protocol.outcomes import Outcome, ReceiptStatus
-
 TIMEOUT_S: Final = 10.0
-_Method = TypeVar("_Method")
-_Shown = TypeVar("_Shown")
 
 
 class UnknownAccountError(LedgerError, LookupError):
@@ -81,15 +72,6 @@ class UnknownAccountError(LedgerError, LookupError):
 
 class UnknownTransferError(LedgerError, LookupError):
     """No transfer with this id is recorded."""
-
-
-def _with_timeout(method: _Method) -> _Method:
-    """Copy a shared method, so that its signature has the default `timeout_s` of `Node`."""
-    assert isinstance(method, FunctionType)
-    own = FunctionType(method.__code__, method.__globals__, argdefs=method.__defaults__)
-    own.__kwdefaults__ = {**(method.__kwdefaults__ or {}), "timeout_s": TIMEOUT_S}
-    own.__annotations__ = method.__annotations__
-    return cast("_Method", own)
 
 
 class AccountMethods(ListMethods):
@@ -149,15 +131,6 @@ class AccountMethods(ListMethods):
         """Wait until a block is applied."""
 
     # Writes
-
-    open_account = _with_timeout(WriteMethods.open_account)
-    update_account = _with_timeout(WriteMethods.update_account)
-    transfer = _with_timeout(WriteMethods.transfer)
-    capture = _with_timeout(WriteMethods.capture)
-    void = _with_timeout(WriteMethods.void)
-    increase = _with_timeout(WriteMethods.increase)
-    lock_period = _with_timeout(WriteMethods.lock_period)
-    reverse = _with_timeout(WriteMethods.reverse)
 
     async def transfers(
         self, transfers: Sequence[NewTransfer], *, timeout_s: float = TIMEOUT_S
@@ -326,7 +299,7 @@ class AccountMethods(ListMethods):
         accounts = [account async for account in self._accounts(prefix, match, index, day)]
         return await self.books.trial_balance(accounts, index, day)
 
-    async def _decide(
+    async def _decide[Result: (Account, PeriodLock, Transfer)](
         self, raw: bytes, source: IdSource, shape: type[Result], timeout_s: float | None, /
     ) -> Result:
         timeout_s = TIMEOUT_S if timeout_s is None else timeout_s
@@ -435,12 +408,12 @@ class AccountMethods(ListMethods):
         return await self.books.pin(index, moment, by_date=by == "date")
 
 
-def _decoded(result: _Shown) -> _Shown:
+def _decoded[Shown](result: Shown) -> Shown:
     """Convert the metadata in a result from JSON text to Python objects."""
     if isinstance(result, OperationResult):
-        return cast("_Shown", replace(result, state=_decoded(result.state)))
+        return cast("Shown", replace(result, state=_decoded(result.state)))
     if isinstance(result, Account | Transfer) and isinstance(result.metadata, msgspec.Raw):
-        return cast("_Shown", replace(result, metadata=msgspec.json.decode(result.metadata)))
+        return cast("Shown", replace(result, metadata=msgspec.json.decode(result.metadata)))
     return result
 
 

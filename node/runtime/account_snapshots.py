@@ -8,17 +8,20 @@ The snapshot is derived data. If it cannot be saved or loaded, the node logs the
 its accounts from the chain (`node.member.books`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import shutil
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.node.member.books import CacheContents, scan_cost
+from bitnexus.consensus.accounts.table import AccountTable
+from bitnexus.node.books.queries import Body
+from bitnexus.node.config import NodeConfig
+from bitnexus.node.member.books import CacheContents, MemberBooks, scan_cost
 from bitnexus.node.runtime.monitors.disk_space import RESUME_BYTES
 from bitnexus.node.system.log import get_logger
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError, IndexMismatchError
 from bitnexus.storage.index.account_snapshot import (
     SNAPSHOT_FILE,
@@ -28,15 +31,6 @@ from bitnexus.storage.index.account_snapshot import (
     read_snapshot,
     remove_snapshot,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.consensus.accounts.table import AccountTable
-    from bitnexus.node.books.queries import Body
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.member.books import MemberBooks
-    from bitnexus.storage.chain.store import ChainStore
 
 _log = get_logger("accounts")
 

@@ -4,24 +4,25 @@ Only the leader accepts these requests. Other nodes reject them with `not-leader
 retries at the leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.consensus.block import MAX_CHAIN_FORMAT
+from bitnexus.consensus.block import MAX_CHAIN_FORMAT, Block
 from bitnexus.consensus.membership.changes import (
     Change,
     ChangeError,
     ChangeKind,
     ChangeRefusal,
+    Membership,
     RecoveryKeyChange,
 )
 from bitnexus.consensus.membership.history import RECOVERY_KEY_FORMAT
 from bitnexus.consensus.membership.members import Member
+from bitnexus.node.member.replica import Replica
 from bitnexus.node.peers.http_place import share_http
 from bitnexus.node.protocol.outcomes import (
     ChainFormatError,
@@ -29,17 +30,10 @@ from bitnexus.node.protocol.outcomes import (
     NoLeaderError,
     UnknownChangeError,
 )
+from bitnexus.node.runtime.format_switch import NewChain
+from bitnexus.node.runtime.loop import MemberLoop
 from bitnexus.node.system.log import get_logger
 from bitnexus.node.system.printable import printable
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator, Mapping
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.changes import Membership
-    from bitnexus.node.member.replica import Replica
-    from bitnexus.node.runtime.format_switch import NewChain
-    from bitnexus.node.runtime.loop import MemberLoop
 
 _IN_PROCESS: Final = "(this process)"
 """The client name that is logged for in-process calls. No real client can have this name."""

@@ -6,37 +6,31 @@ whenever it applies a change or a peer connects. A new member receives them in t
 Signatures are verified when they are received or loaded, so the file needs no checksum.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
+from collections.abc import Callable, Iterable
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 import msgspec
+from nacl.signing import SigningKey
 
 from bitnexus.consensus.membership.history import Roster
+from bitnexus.consensus.messages import MemberId
 from bitnexus.node.member.channel import Channel
+from bitnexus.node.member.replica import Replica
 from bitnexus.node.peers.signatures import Signatures, SignedChanges
 from bitnexus.node.proofs.quorum import Quorum, voters_at
 from bitnexus.node.proofs.signed_head import approval_text, is_valid_signature, note_of
 from bitnexus.node.system.aio.futures import Waiters, uninterrupted
 from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.node.system.log import get_logger
+from bitnexus.storage.chain.contract import Chain
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-    from collections.abc import Set as AbstractSet
-    from pathlib import Path
-
-    from nacl.signing import SigningKey
-
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.node.member.replica import Replica
-    from bitnexus.storage.chain.contract import Chain
 
 APPROVALS_FILE: Final = "approvals.json"
 EXCHANGE_S: Final = 3.0

@@ -4,12 +4,11 @@ A write is logged before it is submitted, because it can commit after its reques
 lines bypass structlog, which is too slow for the 4,000 lines of a full batch.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import re
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple, Protocol
 
 from msgspec import UNSET
 
@@ -23,14 +22,9 @@ from bitnexus.consensus.accounts.operations import (
 from bitnexus.consensus.decisions import EFFECTIVE, decode_stored
 from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.protocol.input.uuid7 import uuid_text
-from bitnexus.node.protocol.outcomes import Accepted, Decided, Refusal, RefusalReason
+from bitnexus.node.protocol.outcomes import Accepted, Decided, Outcome, Refusal, RefusalReason
+from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.log import current_queue, line_prefix
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
-
-    from bitnexus.node.protocol.outcomes import Outcome
-    from bitnexus.node.runtime.node import Node
 
 _ALWAYS_LOGGED: Final = frozenset({"open", "update", "lock_period", "reverse"})
 _NEEDS_QUOTES: Final = re.compile(r'[ "=\\]')

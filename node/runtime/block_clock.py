@@ -1,11 +1,10 @@
 """Runs a node's `TimeBase` on the real clocks, saves it for restarts, and reports steps."""
 
-from __future__ import annotations
-
 import asyncio
 import time
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -14,9 +13,6 @@ from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.runtime.time_base import SavedTimeBase, TimeBase
 from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _log = get_logger("node")
 

@@ -9,19 +9,21 @@ The Raft core receives no message meanwhile, so it saves nothing. It does not se
 so the node must start again afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
+from collections.abc import Callable, Sequence
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from bitnexus.consensus.accounts.ranges import records_fault
 from bitnexus.consensus.block import (
+    Block,
     InvalidBlockError,
+    Tip,
     check_content,
     check_links,
     check_signature,
@@ -39,9 +41,13 @@ from bitnexus.consensus.messages import (
     BlocksRequest,
     Heartbeat,
     InvalidMessageError,
+    MemberId,
+    Message,
     RepairRequest,
     decode_message,
 )
+from bitnexus.consensus.raft import Raft
+from bitnexus.node.config import NodeConfig
 from bitnexus.node.member.catchup import (
     MAX_BULK_BLOCKS,
     MAX_RANGE_BLOCKS,
@@ -55,27 +61,18 @@ from bitnexus.node.peers.signatures import (
     Subject,
     decode_signing,
 )
+from bitnexus.node.peers.transport import Transport
 from bitnexus.node.proofs.policy import majority_of
 from bitnexus.node.proofs.signed_head import Head, approval_text, is_valid_signature, origin_of
+from bitnexus.node.protocol.outcomes import JobProgress
+from bitnexus.node.recovery.bootstrap import Bootstrap
 from bitnexus.node.recovery.startup_repair.blocks import hard_state_after
 from bitnexus.node.runtime.job_meter import JobMeter
 from bitnexus.node.system.aio.futures import Waiters, uninterrupted
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
 from bitnexus.node.system.log import get_logger
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import NoSpaceError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from collections.abc import Set as AbstractSet
-
-    from bitnexus.consensus.block import Block, Tip
-    from bitnexus.consensus.messages import MemberId, Message
-    from bitnexus.consensus.raft import Raft
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.peers.transport import Transport
-    from bitnexus.node.protocol.outcomes import JobProgress
-    from bitnexus.node.recovery.bootstrap import Bootstrap
-    from bitnexus.storage.chain.store import ChainStore
 
 MIN_BLOCKS: Final = 2_000
 """For fewer blocks, the ordinary catch-up is as fast as a copy and a restart."""

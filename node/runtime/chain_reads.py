@@ -3,29 +3,23 @@
 A damaged block is reported and skipped. It does not stop the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import TYPE_CHECKING
 
 from bitnexus.consensus.accounts.signatures import content_of
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.messages import BlocksReply, encode_message
 from bitnexus.node.member.catchup import MAX_RANGE_BLOCKS, MAX_RANGE_BYTES, serve
+from bitnexus.node.member.effects import RecordedRetry, ServeRequest
 from bitnexus.node.system.aio.failure_guard import FailureGuard
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError, IndexMismatchError
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.member.effects import RecordedRetry, ServeRequest
-    from bitnexus.storage.chain.store import ChainStore
-
-    _Read = tuple[Block | None, dict[int, bytes]]
-    """A block if it was read, and the content at each position that a retry names."""
+type _Read = tuple[Block | None, dict[int, bytes]]
+"""A block if it was read, and the content at each position that a retry names."""
 
 
 class ChainReads:

@@ -7,16 +7,17 @@ the others. They terminate the session of a node that freezes while it holds the
 checkpointer is not on the commit path.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque
-from typing import TYPE_CHECKING, NoReturn, Protocol
+from collections.abc import Awaitable, Callable, Sequence
+from random import Random
+from typing import NoReturn, Protocol
 
 import psycopg
 
 from bitnexus.consensus.alarms import Alarm
+from bitnexus.consensus.block import Block
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import DamagedBlockError, StorageError
 from bitnexus.storage.postgres.checkpoint import (
@@ -27,12 +28,6 @@ from bitnexus.storage.postgres.checkpoint import (
     CheckpointStore,
 )
 from bitnexus.storage.postgres.frozen_writer import FrozenWriterWatch
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
-    from random import Random
-
-    from bitnexus.consensus.block import Block
 
 BATCH_BYTES = 16 << 20
 BATCH_ROWS = 50_000

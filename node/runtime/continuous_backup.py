@@ -6,18 +6,19 @@ leader. Each run is a child process (`node.recovery.repository.process`), so slo
 never delays a commit. Runs of an old and a new leader may overlap, which the repository allows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque
+from collections.abc import Callable
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import Final, NoReturn
 
 import msgspec
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
+from bitnexus.node.config import NodeConfig
 from bitnexus.node.protocol.outcomes import BackupStatus
+from bitnexus.node.recovery.repository.divergence import Divergence
 from bitnexus.node.recovery.repository.messages import (
     Checked,
     Damaged,
@@ -29,13 +30,7 @@ from bitnexus.node.recovery.repository.messages import (
 )
 from bitnexus.node.system.aio.child_process import ChildProcess
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.recovery.repository.divergence import Divergence
-    from bitnexus.storage.errors import ChainDamage
+from bitnexus.storage.errors import ChainDamage
 
 POLL_S: Final = 1.0
 RETRY_S: Final = 30.0

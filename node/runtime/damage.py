@@ -7,34 +7,29 @@ and rebuilds the store. A chain that violates a consensus rule raises the CORRUP
 member has a better copy. All writes go through the loop's writer thread.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import Final, NoReturn
 
+from bitnexus.consensus.alarms import Alarm
+from bitnexus.node.config import NodeConfig
+from bitnexus.node.member.fetching import BlockFetcher
 from bitnexus.node.recovery.startup_repair.from_copies import copy_names, read_copies
+from bitnexus.node.runtime.loop import MemberLoop
 from bitnexus.node.system.aio.futures import uninterrupted
 from bitnexus.node.system.files.damaged_blocks import MAX_BLOCKS, save_damaged
 from bitnexus.node.system.log import get_logger
+from bitnexus.storage.chain.derived import Row
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import (
+    ChainDamage,
     ChainInvariantError,
     DamagedBlockError,
     DamagedStoreError,
     IndexMismatchError,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.consensus.alarms import Alarm
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.member.fetching import BlockFetcher
-    from bitnexus.node.runtime.loop import MemberLoop
-    from bitnexus.storage.chain.derived import Row
-    from bitnexus.storage.chain.store import ChainStore
-    from bitnexus.storage.errors import ChainDamage
 
 ARCHIVE_PAUSE_S: Final = 1.0
 """How often to check for damaged blocks that must be fetched from the copies."""

@@ -4,31 +4,26 @@ One worker with a low priority checks the blocks. In the index process, that wor
 indexing, and would depend on the scrubber's settings. Findings are handled like other corruption.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time
+from collections.abc import Callable
 from contextlib import closing
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
+from bitnexus.node.config import NodeConfig
 from bitnexus.node.index.range_audit import RangeReport, audit_range
 from bitnexus.node.index.workers import Workers
+from bitnexus.node.protocol.outcomes import JobProgress
+from bitnexus.node.runtime.damage import DamageHandler
 from bitnexus.node.runtime.job_meter import JobMeter
 from bitnexus.node.system.aio.futures import uninterrupted
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import ChainInvariantError, IndexMismatchError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.protocol.outcomes import JobProgress
-    from bitnexus.node.runtime.damage import DamageHandler
-    from bitnexus.storage.index.inherited import Inheritance
+from bitnexus.storage.index.inherited import Inheritance
 
 RANGE_BLOCKS: Final = 2_000
 RETRY_S: Final = 1.0

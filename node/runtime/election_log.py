@@ -1,17 +1,11 @@
 """Logs elections, rejected blocks and format switches. The consensus core has no logger."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
+from bitnexus.consensus.append_entries import RejectedBlock
+from bitnexus.consensus.messages import BlockRejection, MemberId
+from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.ready import Role
 from bitnexus.node.system.log import get_logger
 from bitnexus.node.system.printable import printable
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.append_entries import RejectedBlock
-    from bitnexus.consensus.messages import BlockRejection, MemberId
-    from bitnexus.consensus.raft import Raft
 
 _log = get_logger("raft")
 

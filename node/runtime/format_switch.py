@@ -4,25 +4,20 @@ A genesis block has format 1, so a new chain reaches its initial format by a swi
 founders request that switch automatically. Every other switch needs `bitnexus cluster upgrade`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from bitnexus.consensus.membership.members import Member
+from bitnexus.node.config import NodeConfig
+from bitnexus.node.member.replica import Replica
 from bitnexus.node.protocol.outcomes import ChainFormatError
+from bitnexus.node.runtime.loop import MemberLoop
 from bitnexus.node.system.files.staged import write_atomically
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.member.replica import Replica
-    from bitnexus.node.runtime.loop import MemberLoop
-    from bitnexus.storage.chain.store import ChainStore
 
 NEW_CHAIN_FILE: Final = "new-chain"
 """The time of a founder's first start, so that a restart does not cancel the first switch."""

@@ -3,20 +3,15 @@
 It needs the interpreter lock, so it cannot help during a long C call that holds that lock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
+from bitnexus.consensus.messages import AnyMessage, MemberId
+from bitnexus.node.member.channel import Channel
+from bitnexus.node.member.heartbeat_repeater import HeartbeatRepeater
 from bitnexus.node.system.aio.failure_guard import FailureGuard
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.consensus.messages import AnyMessage, MemberId
-    from bitnexus.node.member.channel import Channel
-    from bitnexus.node.member.heartbeat_repeater import HeartbeatRepeater
 
 _MICROS_PER_SECOND: Final = 1_000_000
 

@@ -4,8 +4,6 @@
 afford. Only one thread may record observations in a histogram.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Estimates the remaining time of a job that works through the chain."""
 
-from __future__ import annotations
-
 import time
 
 from bitnexus.node.protocol.outcomes import JobProgress

@@ -1,35 +1,28 @@
 """Converts the decisions of a group, a batch or a dry run to their results."""
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import asdict
 
 from bitnexus.consensus.accounts.operations import LockPeriod, Movement, Reverse
-from bitnexus.consensus.accounts.results import DeclineReason
+from bitnexus.consensus.accounts.results import Decision, DeclineReason
 from bitnexus.node.books.account_views import (
     Recorded,
+    Scope,
     author_shown,
     decline_error,
     kind_shown,
     transfer_view,
 )
+from bitnexus.node.protocol.account_types import DeclinedError
 from bitnexus.node.protocol.input.times import time_text
 from bitnexus.node.protocol.input.uuid7 import uuid_text
-from bitnexus.node.protocol.operation_results import DeclinedTransfer, OperationResult
+from bitnexus.node.protocol.operation_results import AnyResult, DeclinedTransfer, OperationResult
 from bitnexus.node.protocol.outcomes import LedgerError, NodeReceipt
+from bitnexus.node.runtime.dry_run import BooksNode
 from bitnexus.storage.errors import DamagedBlockError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.accounts.results import Decision
-    from bitnexus.node.books.account_views import Scope
-    from bitnexus.node.protocol.account_types import DeclinedError
-    from bitnexus.node.protocol.operation_results import AnyResult
-    from bitnexus.node.runtime.dry_run import BooksNode
 
 _NO_RECEIPT: Final = NodeReceipt(bytes(16), 0, 0, b"", 0)
 

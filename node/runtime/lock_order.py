@@ -4,15 +4,8 @@ The chain accepts any lock, so this is a rule for requests. `node/member/lock_gu
 rule again at the leader, for locks that race.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
-from bitnexus.consensus.accounts.operations import LockPeriod
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.accounts.operations import Operation
-    from bitnexus.node.runtime.dry_run import BooksNode
+from bitnexus.consensus.accounts.operations import LockPeriod, Operation
+from bitnexus.node.runtime.dry_run import BooksNode
 
 
 class LockOrder:

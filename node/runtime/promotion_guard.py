@@ -5,22 +5,17 @@ that id twice. Until its audit has checked an adopted index, a node reports the 
 index. It stays a learner while a donor, or another node with the same donor, is a member.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Callable, Collection
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
+from bitnexus.consensus.membership.members import Member
+from bitnexus.consensus.messages import MemberId
+from bitnexus.consensus.raft import Raft
+from bitnexus.node.peers.report import Report
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
-
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.consensus.raft import Raft
-    from bitnexus.node.peers.report import Report
 
 POLL_S: Final = 0.1
 REPORT_POLLS: Final = 30

@@ -1,18 +1,11 @@
 """Verifies the signatures in clients' requests, before a node queues or forwards anything."""
 
-from __future__ import annotations
-
 import time
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
 from bitnexus.consensus.accounts.signatures import signatures_of
-from bitnexus.node.member.signature_checks import SIGNATURES_PER_SLICE
+from bitnexus.node.member.signature_checks import SIGNATURES_PER_SLICE, SignatureChecks
 from bitnexus.node.system.limits.step_limiter import StepLimiter
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.node.member.signature_checks import SignatureChecks
 
 
 class RequestSignatures:

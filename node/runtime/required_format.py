@@ -1,8 +1,7 @@
 """Checks that the chain's format can hold a request."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Sequence
+from typing import Protocol
 
 from bitnexus.consensus.accounts.operations import (
     ACCOUNTS_FORMAT,
@@ -11,9 +10,6 @@ from bitnexus.consensus.accounts.operations import (
     required_format,
 )
 from bitnexus.consensus.decisions import OPERATION_MARK
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 
 class _Node(Protocol):

@@ -1,26 +1,26 @@
 """Builds a node's cluster status, alarms and metrics, and reads its applied blocks for copying."""
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
-from bitnexus.node.protocol.outcomes import CheckpointStatus, ClusterStatus, MemberStatus
+from bitnexus.consensus.block import Block
+from bitnexus.consensus.membership.members import Member
+from bitnexus.consensus.raft import Raft
+from bitnexus.node.index.process_handle import Indexer
+from bitnexus.node.member.replica import Replica
+from bitnexus.node.protocol.outcomes import (
+    CheckpointStatus,
+    ClusterStatus,
+    MemberHealth,
+    MemberStatus,
+)
+from bitnexus.node.runtime.damage import DamageHandler
 from bitnexus.node.runtime.monitors.clock_alarm import clock_alarm
+from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
+from bitnexus.storage.chain.contract import Chain
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.consensus.raft import Raft
-    from bitnexus.node.index.process_handle import Indexer
-    from bitnexus.node.member.replica import Replica
-    from bitnexus.node.protocol.outcomes import MemberHealth
-    from bitnexus.node.runtime.checkpointer import Checkpointer
-    from bitnexus.node.runtime.damage import DamageHandler
-    from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
-    from bitnexus.storage.chain.contract import Chain
+lazy from bitnexus.node.runtime.checkpointer import Checkpointer
 
 CHECKPOINT_POLL_S: Final = 3.0
 """How often an idle checkpointer checks PostgreSQL."""

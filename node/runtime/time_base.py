@@ -8,8 +8,6 @@ A step back takes effect immediately, because it cannot move a block time. The o
 then too, so that the correction of that step does not count as a step forward.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

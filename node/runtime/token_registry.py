@@ -4,42 +4,39 @@ At startup, the index lists the records, so a rebuilt, adopted or restored node 
 code. The blocks that are applied later extend the fold before their requests are settled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.transaction import CLUSTER_USER_ID, token_records
+from bitnexus.node.books.queries import QueryService
 from bitnexus.node.keys.chain_tokens import (
     TOKENS_FORMAT,
     ChainTokens,
+    Entry,
+    Issue,
+    Objection,
+    Revoke,
     TokenRecord,
     encode_change,
     entry_of,
     named_revocations,
     records_in,
 )
+from bitnexus.node.member.replica import Replica
 from bitnexus.node.protocol.input.uuid7 import new_transaction_id
-from bitnexus.node.protocol.outcomes import Refusal, RefusedError, Wait
+from bitnexus.node.protocol.outcomes import Outcome, Refusal, RefusedError, Wait
+from bitnexus.node.runtime.calls import SubmissionTracker
+from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 from bitnexus.node.system.aio.futures import resolver
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.recent import Place
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.books.queries import QueryService
-    from bitnexus.node.keys.chain_tokens import Entry, Issue, Objection, Revoke
-    from bitnexus.node.member.replica import Replica
-    from bitnexus.node.protocol.outcomes import Outcome
-    from bitnexus.node.runtime.calls import SubmissionTracker
-    from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 
 MEMBERS_WAIT_S: Final = 2.0
 """How long a change waits for the reachable members to apply it."""

@@ -5,24 +5,16 @@ return all of the original's accounts. Each opening and update returns the accou
 bytes are estimated before the operations are submitted, so the limit is not a rule of the chain.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from collections.abc import Sequence
+from typing import Final, NamedTuple, Protocol
 
-from bitnexus.consensus.accounts.operations import FollowUp, decode_operation
-from bitnexus.consensus.accounts.parties import parties_of
-from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.accounts.operations import FollowUp, Operation, decode_operation
+from bitnexus.consensus.accounts.parties import Parties, parties_of
+from bitnexus.consensus.accounts.results import Decision, decode_decision
 from bitnexus.consensus.payload import InvalidTransactionError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.accounts.operations import Operation
-    from bitnexus.consensus.accounts.parties import Parties
-    from bitnexus.consensus.accounts.results import Decision
-    from bitnexus.node.books.account_reads import AccountReader
-    from bitnexus.node.protocol.outcomes import ReceiptStatus
+from bitnexus.node.books.account_reads import AccountReader
+from bitnexus.node.protocol.outcomes import ReceiptStatus
 
 MAX_BYTES: Final = 16 << 20
 ACCOUNT_BYTES: Final = 320

@@ -6,27 +6,21 @@ LMDB: one `fdatasync` per save instead of two makes sequential submits 14 % fast
 submits no faster, which does not justify a second durable format and its recovery.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
-from typing import TYPE_CHECKING
 
 from bitnexus.consensus.block import Block
+from bitnexus.consensus.ready import Save
 from bitnexus.node.runtime.histogram import Histogram
 from bitnexus.node.system.aio.failure_guard import FailureGuard
+from bitnexus.storage.chain.contract import Chain
 from bitnexus.storage.errors import NoSpaceError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.consensus.ready import Save
-    from bitnexus.storage.chain.contract import Chain
 
 
 class WriterThread:

@@ -6,24 +6,19 @@ it with its declared type. A child that fails prints the cause as its last line 
 would slow the start of every child.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final
 
 import msgspec
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _PROJECT: Final = str(Path(__file__).absolute().parents[3])
 _STDIN, _STDOUT = 0, 1
 _READ_BYTES: Final = 64 << 10
-_Message = TypeVar("_Message")
 
 
 def spawn(
@@ -69,7 +64,7 @@ class Inbox:
     def __init__(self) -> None:
         self._unread = b""
 
-    def receive(self, decoder: msgspec.json.Decoder[_Message]) -> _Message:
+    def receive[Message](self, decoder: msgspec.json.Decoder[Message]) -> Message:
         """Return the next message. Raises EOFError if the parent has closed the connection."""
         while b"\n" not in self._unread:
             if not (data := os.read(_STDIN, _READ_BYTES)):

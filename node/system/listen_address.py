@@ -1,7 +1,5 @@
 """Selects listen addresses that work with IPv4, with IPv6, and with both."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from typing import Final

@@ -4,8 +4,6 @@ A write to a full pipe blocks, and a blocked event loop stops the node. All outp
 therefore goes through a bounded queue that drops its oldest lines and counts them.
 """
 
-from __future__ import annotations
-
 import atexit
 import io
 import logging

@@ -4,15 +4,11 @@ The kernel discards a signal for process 1 unless that process has a handler. En
 this module before their slow imports, so it uses only the standard library.
 """
 
-from __future__ import annotations
-
 import os
 import signal
-from typing import TYPE_CHECKING, NoReturn
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from types import FrameType
+from collections.abc import Callable
+from types import FrameType
+from typing import NoReturn
 
 
 def default_action() -> Callable[[int, FrameType | None], NoReturn] | signal.Handlers:

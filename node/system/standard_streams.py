@@ -5,8 +5,6 @@ written into that file, and libuv aborts the process when it closes such a descr
 import this module before their slow imports, so it uses only the standard library.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import sys

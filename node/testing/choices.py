@@ -4,18 +4,14 @@ A run numbers the points at which it could deviate from a run without faults. A 
 these numbers to a deviation, so a deterministic test and a plan determine the whole run.
 """
 
-from __future__ import annotations
-
 import re
+from collections.abc import Iterable, Iterator, Sequence
 from enum import StrEnum
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from bitnexus.node.client.errors import UsageError
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-
-Plan: TypeAlias = dict[int, str]
+type Plan = dict[int, str]
 
 
 class Fault(StrEnum):

@@ -1,7 +1,5 @@
 """The clock of an in-memory ledger. It follows the system clock, which a test may replace."""
 
-from __future__ import annotations
-
 import logging
 import time
 

@@ -1,7 +1,5 @@
 """Confines a simulated crash to its worker, although the worker shares the test's process."""
 
-from __future__ import annotations
-
 import gc
 import traceback
 from contextlib import AbstractContextManager, nullcontext, suppress

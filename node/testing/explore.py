@@ -4,8 +4,6 @@ The search is stateless, as in CHESS (Musuvathi and Qadeer, PLDI 2007). Each run
 ledger and follows a plan. A passing run yields the plans that deviate once more, at a later point.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import heapq
@@ -15,16 +13,20 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from contextvars import copy_context
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
+from types import FrameType
+from typing import Any, Final, NoReturn, Self
 
 from bitnexus.node.client.errors import UsageError
 from bitnexus.node.testing.choices import (
     REDELIVER,
     Choices,
+    Plan,
+    Point,
     count_faults,
     count_switches,
     first_difference,
@@ -38,12 +40,6 @@ from bitnexus.node.testing.scheduler import Job, Timing
 from bitnexus.node.testing.services import Services
 from bitnexus.node.testing.story import CRASH_ADVICE, application_frames, describe_error
 from bitnexus.node.testing.threads import ThreadCall
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
-    from types import FrameType
-
-    from bitnexus.node.testing.choices import Plan, Point
 
 __tracebackhide__ = True
 """pytest omits this module's frames, so a traceback shows the application's code."""

@@ -11,8 +11,6 @@ a job. Two arrivals are omitted because other runs cover them. An arrival before
 received anything else equals a lost response. An arrival after an identical request has no effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading
@@ -20,27 +18,21 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
+from typing import Any, Final, NoReturn, Self
 
 import msgspec
 from msgspec.structs import replace
 
 from bitnexus.node.client.errors import BatchError, UnavailableError, UnknownOutcomeError
 from bitnexus.node.client.policy.failover import Call, Failure
+from bitnexus.node.client.policy.messages import Request, Response
 from bitnexus.node.protocol.problem_kinds import ProblemKind, make_problem
-from bitnexus.node.testing.choices import CRASHES, ERRORS, EXECUTED, LATE, REDELIVER, Fault
+from bitnexus.node.testing.choices import CRASHES, ERRORS, EXECUTED, LATE, REDELIVER, Choices, Fault
 from bitnexus.node.testing.crashes import RunStopped, WorkerCrash
 from bitnexus.node.testing.ledger import calling_thread
-from bitnexus.node.testing.scheduler import Scheduler
-from bitnexus.node.testing.story import CallStep, Story, calling_line
-from bitnexus.node.testing.transport import fail_call, is_write
-
-if TYPE_CHECKING:
-    from bitnexus.node.client.policy.messages import Request, Response
-    from bitnexus.node.testing.choices import Choices
-    from bitnexus.node.testing.scheduler import Job, Timing
-    from bitnexus.node.testing.story import Step
-    from bitnexus.node.testing.transport import MemoryTransport
+from bitnexus.node.testing.scheduler import Job, Scheduler, Timing
+from bitnexus.node.testing.story import CallStep, Step, Story, calling_line
+from bitnexus.node.testing.transport import MemoryTransport, fail_call, is_write
 
 MAX_STEPS: Final = 1_000
 """The limit on the steps and the restarts of all jobs of a run."""

@@ -1,14 +1,13 @@
 """`MemoryLedger` and `AsyncMemoryLedger`: the real clients, connected to a node in memory."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import threading
 import weakref
+from collections.abc import Coroutine, Iterable
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
+from typing import Any, Final, NoReturn, Self
 
 from bitnexus.node.client.blocking import Ledger
 from bitnexus.node.client.calls.session import Session
@@ -16,6 +15,7 @@ from bitnexus.node.client.errors import UsageError
 from bitnexus.node.client.ledger import DEFAULT_ATTEMPT_TIMEOUT_S, DEFAULT_TIMEOUT_S, LedgerClient
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys.access import unsaved_client
+from bitnexus.node.protocol.input.signing import SignerLike
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.token_types import BookingDays, booking_limit
 from bitnexus.node.runtime.loop import MICROS_PER_SECOND
@@ -27,13 +27,6 @@ from bitnexus.node.testing.transport import (
     Token,
     refuse_administration,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Coroutine, Iterable
-
-    from bitnexus.node.protocol.input.signing import SignerLike
-
-Value = TypeVar("Value")
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MAX_AHEAD_S: Final = 1_000 * 365 * 86_400
@@ -136,7 +129,7 @@ class MemoryLedger(Ledger):
         """Make the next write fail. See `AsyncMemoryLedger.fail_next_write`."""
         self._client.fail_next_write(recorded=recorded)
 
-    def _run(self, work: Coroutine[Any, Any, Value]) -> Value:
+    def _run[Value](self, work: Coroutine[Any, Any, Value]) -> Value:
         calling_thread.set(threading.get_ident())
         return self._thread.call(work)
 

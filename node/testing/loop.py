@@ -4,19 +4,13 @@ Each input runs the replica until it has no work left, so a write is applied and
 call returns. The monotonic clock is virtual and jumps over every pause of the replica.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from bitnexus.consensus.ready import NEVER_US
+from bitnexus.node.member.pending_submissions import Submission
+from bitnexus.node.member.replica import Replica
 from bitnexus.node.system.aio.futures import Waiters
 from bitnexus.node.testing.clock import LedgerClock
-
-if TYPE_CHECKING:
-    from bitnexus.node.member.pending_submissions import Submission
-    from bitnexus.node.member.replica import Replica
-    from bitnexus.node.testing.stores import MemoryIndex
-    from bitnexus.storage.chain.memory import MemoryChain
+from bitnexus.node.testing.stores import MemoryIndex
+from bitnexus.storage.chain.memory import MemoryChain
 
 
 class MemoryLoop:

@@ -4,11 +4,9 @@ It builds the `Services` and `Proofs` of a real node, and inherits the methods t
 handlers call. It has no membership changes, metrics or background tasks.
 """
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import Final, NoReturn
 
 from nacl.signing import SigningKey
 
@@ -22,6 +20,7 @@ from bitnexus.node.config import NodeConfig
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.replica import Replica
 from bitnexus.node.peers.report import Report
+from bitnexus.node.protocol.outcomes import ClusterStatus
 from bitnexus.node.runtime.approvals import ChangeApprovals
 from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 from bitnexus.node.runtime.node import Node
@@ -30,9 +29,6 @@ from bitnexus.node.runtime.status import cluster_status
 from bitnexus.node.testing.loop import MemoryLoop
 from bitnexus.node.testing.stores import CachedChain, MemoryIndex
 from bitnexus.storage.index.recent import Lookup, RecentIndex
-
-if TYPE_CHECKING:
-    from bitnexus.node.protocol.outcomes import ClusterStatus
 
 NAME: Final = "memory"
 """The name of the cluster and of its member."""

@@ -8,19 +8,13 @@ cannot observe that lock, so a suspended job takes the turn back if the running 
 progress. A wrong guess only lets both jobs run at once, as they do in production.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.node.testing.choices import START, SWITCH
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.node.testing.choices import Choices
-    from bitnexus.node.testing.story import Story
+from bitnexus.node.testing.choices import START, SWITCH, Choices
+from bitnexus.node.testing.story import Story
 
 _BLOCKED_S: Final = 1.0
 _BLOCKED_AGAIN_S: Final = 0.05

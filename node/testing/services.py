@@ -4,28 +4,23 @@ They pass through `Injector.begin` and `Injector.end`, as ledger calls do. A fak
 between the two, in the caller's thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sys
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import nullcontext, suppress
 from enum import Enum
 from functools import partial, update_wrapper
 from types import ModuleType, SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final
 
 from bitnexus.node.client.errors import UsageError
 from bitnexus.node.testing.choices import EXECUTED, Fault
+from bitnexus.node.testing.faults import Injector, Worker
 from bitnexus.node.testing.story import Step, format_arguments, format_value
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Generator
-
-    from bitnexus.node.testing.faults import Injector, Worker
-
 __tracebackhide__ = True
-ErrorFactory: TypeAlias = "Callable[[str], Exception]"
+type ErrorFactory = Callable[[str], Exception]
 _MESSAGE: Final = "`explore` injected this fault"
 _FORWARDED: Final = (
     *("__exit__", "__aexit__", "__eq__", "__hash__", "__repr__", "__str__", "__bool__"),

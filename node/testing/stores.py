@@ -1,21 +1,15 @@
 """In-memory replacements for the parts of `ChainStore` and `IndexStore` that queries use."""
 
-from __future__ import annotations
-
+from collections.abc import Iterable
 from heapq import nsmallest
-from typing import TYPE_CHECKING
 
 from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.decisions import is_decision
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.index.recent import RecentIndex
+from bitnexus.storage.index.row_offsets import StoredRow
 from bitnexus.storage.index.subjects import update_holds
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.index.row_offsets import StoredRow
 
 
 class CachedChain(MemoryChain):

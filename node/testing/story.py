@@ -1,32 +1,27 @@
 """Describes a run of `explore` in the application's terms: its calls, ids, amounts and faults."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import reprlib
 import sys
 import traceback
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from types import FrameType
+from typing import Any, Final
 from urllib.parse import unquote
 
 import msgspec
 
 from bitnexus.node.client.calls.arguments import LEDGER_PATH
 from bitnexus.node.client.errors import LedgerClientError, UsageError
+from bitnexus.node.client.policy.messages import Request, Response
 from bitnexus.node.protocol.input.identifiers import id_to_uuid
 from bitnexus.node.protocol.problem_kinds import TYPE_PREFIX, ProblemKind
 from bitnexus.node.testing.choices import ERRORS, Fault
 from bitnexus.node.testing.transport import is_write
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
-    from types import FrameType
-
-    from bitnexus.node.client.policy.messages import Request, Response
 
 _FAULT_TEXTS: Final = {
     Fault.UNAVAILABLE: "the ledger is unavailable",

@@ -5,27 +5,21 @@ operating-system thread, so a loop in a greenlet appears to run in every other g
 Django then refuses all ORM calls. This loop therefore always gets a real thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import os
 import sys
 import threading
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError
 from contextlib import contextmanager, suppress
 from functools import cache
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
+from queue import SimpleQueue
+from typing import Any, Final, NamedTuple
 
 from bitnexus.node.client.errors import UsageError
 from bitnexus.node.client.transport.connector import unpatched
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterator
-    from queue import SimpleQueue
-
-Value = TypeVar("Value")
 
 _SIGNAL_CHECK_S: Final = 0.25
 """A signal that arrives just before a wait does not end it. Its handler runs within this time."""
@@ -46,7 +40,7 @@ class LoopThread:
         except RuntimeError as error:
             raise UsageError(f"the interpreter is shutting down: {error}") from error
 
-    def call(self, work: Coroutine[Any, Any, Value]) -> Value:
+    def call[Value](self, work: Coroutine[Any, Any, Value]) -> Value:
         """Run `work` in the loop and return its result. An interruption cancels it."""
         if asyncio._get_running_loop() is self.loop:  # noqa: SLF001 - exported by asyncio
             work.close()
@@ -124,7 +118,7 @@ class Wakeup(NamedTuple):
     wait: Callable[[], object]
 
 
-class ThreadCall(Generic[Value]):
+class ThreadCall[Value]:
     """Runs a function in a new daemon thread. Tasks of any event loop can wait for its result.
 
     An executor would refuse work after the main thread has returned, and its threads delay the
@@ -163,7 +157,7 @@ class ThreadCall(Generic[Value]):
                 loop.call_soon_threadsafe(done.set)
 
 
-def start_thread(create: Callable[[], Value], run: Callable[[Value], None]) -> Value:
+def start_thread[Value](create: Callable[[], Value], run: Callable[[Value], None]) -> Value:
     """Create an object, pass it to `run` in a new daemon thread, and return it.
 
     Raises RuntimeError during interpreter shutdown.

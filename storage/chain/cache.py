@@ -6,16 +6,11 @@ call. A truncation closes the cache before it commits and reopens it with a new 
 with an older generation are ignored.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.consensus.block import Block
+from bitnexus.consensus.block import Block
 
 _TRANSACTION_OVERHEAD_BYTES = 48
 """Size of a bytes object's header plus the tuple's pointer to it."""

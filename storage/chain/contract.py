@@ -1,19 +1,12 @@
 """The interface shared by the LMDB and in-memory chain stores, and the preconditions of a save."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, Protocol
+from collections.abc import Sequence
+from typing import Final, Protocol
 
 import msgspec
 
-from bitnexus.consensus.block import Header
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.block import Block, Tip
-    from bitnexus.consensus.ready import HardState
-
+from bitnexus.consensus.block import Block, Header, Tip
+from bitnexus.consensus.ready import HardState
 
 QUARANTINED: Final = "it is quarantined until it is repaired"
 

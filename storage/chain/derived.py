@@ -4,21 +4,16 @@ History-tree nodes and term boundaries can be recomputed by scanning the chain f
 repairing them needs no peer.
 """
 
-from __future__ import annotations
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
-from typing import TYPE_CHECKING, NamedTuple
-
+from bitnexus.consensus.block import Block, Tip
 from bitnexus.consensus.merkle import CompactRange, leaf_hash
 from bitnexus.storage.chain.history import completed_by
 from bitnexus.storage.chain.rows import NODE, NUMBER
+from bitnexus.storage.lmdb.environment import Environment, Transaction
 from bitnexus.storage.lmdb.page_check import check_overwrite
 from bitnexus.storage.lmdb.pages import PageFile
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from bitnexus.consensus.block import Block, Tip
-    from bitnexus.storage.lmdb.environment import Environment, Transaction
 
 ROW_BYTES = 4 * 4096
 """The space needed to rewrite one row, because LMDB copies every page on the path to the row."""

@@ -10,23 +10,17 @@ A row can also be missing or stale, and so can the last header. These rows are t
 with `storage.chain.write_marker`, which records the same state in a single row.
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from hashlib import sha256
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.write_marker import WriteMarker, newest_write_marker
 from bitnexus.storage.errors import DamagedStoreError
-from bitnexus.storage.lmdb.environment import META
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.storage.lmdb.environment import Databases, Environment, Transaction
+from bitnexus.storage.lmdb.environment import META, Databases, Environment, Transaction
 
 CLUSTER_KEY: Final = b"cluster"
 RESTORED_KEY: Final = b"restored"

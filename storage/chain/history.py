@@ -7,16 +7,12 @@ them. Each node is written and deleted in the same transaction as the block that
 `node(level, position)` argument returns a complete node's hash, and level 0 holds the leaves.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
 from bitnexus.consensus.merkle import CompactRange, node_hash
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    NodeReader = Callable[[int, int], bytes]
+type NodeReader = Callable[[int, int], bytes]
 
 
 class Node(NamedTuple):

@@ -10,13 +10,13 @@ pages are complete. After a crash that is harmless, because a slightly later cra
 the write too.
 """
 
-from __future__ import annotations
+from pathlib import Path
+from typing import Final, NamedTuple
 
-from typing import TYPE_CHECKING, Final, NamedTuple
-
-from bitnexus.consensus.block import FORMAT_VERSION
+from bitnexus.consensus.block import FORMAT_VERSION, Block
+from bitnexus.storage.chain.contract import StoredHeader
 from bitnexus.storage.chain.rows import LAYOUT, NODE, NUMBER, StoredParts, verified_header
-from bitnexus.storage.chain.write_marker import newest_write_marker
+from bitnexus.storage.chain.write_marker import WriteMarker, newest_write_marker
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError, FormatVersionError
 from bitnexus.storage.lmdb.environment import FORMAT_KEY, META, verify_pages
 from bitnexus.storage.lmdb.page_check import (
@@ -26,15 +26,7 @@ from bitnexus.storage.lmdb.page_check import (
     next_roots,
     unused_pages,
 )
-from bitnexus.storage.lmdb.pages import TREE_BYTES, PageFile, Tree
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.chain.contract import StoredHeader
-    from bitnexus.storage.chain.write_marker import WriteMarker
-    from bitnexus.storage.lmdb.pages import Meta
+from bitnexus.storage.lmdb.pages import TREE_BYTES, Meta, PageFile, Tree
 
 _LAST_POSITION: Final = (1 << 64) - 1
 

@@ -5,22 +5,15 @@ to `begin_save` is neither durable nor visible until `finish_save`. This store a
 `storage.chain.store` pass the same contract tests.
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
-from bitnexus.consensus.block import tip_after
+from bitnexus.consensus.block import Block, Tip, tip_after
 from bitnexus.consensus.membership.changes import is_roster_change
 from bitnexus.consensus.merkle import consistency_proof, inclusion_proof, leaf_hash
 from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.contract import QUARANTINED, StoredHeader, check_links, check_save
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.block import Block, Tip
 
 
 @dataclass(frozen=True, slots=True, eq=False)

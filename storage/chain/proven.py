@@ -10,22 +10,17 @@ follows the `previous_hash` links down from the nearest verified header. Verifie
 and take precedence over stored values.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from bitnexus.consensus.block import Tip
 from bitnexus.consensus.merkle import leaf_hash, node_hash
+from bitnexus.storage.chain.contract import StoredHeader
 from bitnexus.storage.chain.rows import NODE, verified_header
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from bitnexus.consensus.block import Tip
-    from bitnexus.storage.chain.contract import StoredHeader
-    from bitnexus.storage.lmdb.environment import Environment, Transaction
+from bitnexus.storage.lmdb.environment import Environment, Transaction
 
 NOT_OF_CHAIN: Final = "its hash does not match the rest of the chain"
 SLICE_HEADERS: Final = 256

@@ -15,11 +15,11 @@ as that block, so an older release refuses the store instead of treating the blo
 LMDB has no checksums and no chain hash covers a signature, so each header row has its own digest.
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from hashlib import sha256
+from pathlib import Path
 from struct import Struct
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
 
 import lmdb
 import msgspec
@@ -27,6 +27,7 @@ import msgspec
 from bitnexus.consensus.block import (
     FORMAT_VERSION,
     MAX_CHAIN_FORMAT,
+    Block,
     Header,
     InvalidBlockError,
     InvalidTransactionError,
@@ -42,14 +43,14 @@ from bitnexus.storage.chain.hard_state import CLUSTER_KEY, RESTORED_KEY, put_har
 from bitnexus.storage.chain.history import extend
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.keyed_sums import KEY_BYTES, SUM_BYTES, keyed_sum
-from bitnexus.storage.lmdb.environment import FORMAT_KEY, META, Layout, create_environment
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from pathlib import Path
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.lmdb.environment import Databases, Transaction
+from bitnexus.storage.lmdb.environment import (
+    FORMAT_KEY,
+    META,
+    Databases,
+    Layout,
+    Transaction,
+    create_environment,
+)
 
 LAYOUT: Final = Layout(
     "chain",

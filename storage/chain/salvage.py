@@ -10,20 +10,22 @@ the last write's marker, the member's durable state is unknown and no store is b
 chains, row locations spill to a temporary directory, so each block needs 8 bytes of memory.
 """
 
-from __future__ import annotations
-
 import shutil
 from array import array
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from pathlib import Path
+from typing import Final, NamedTuple
 
 import msgspec
 
-from bitnexus.consensus.block import FORMAT_VERSION, tip_after
+from bitnexus.consensus.block import FORMAT_VERSION, Block, Tip, tip_after
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.merkle import leaf_hash
+from bitnexus.consensus.ready import HardState
+from bitnexus.storage.chain.contract import StoredHeader
 from bitnexus.storage.chain.hard_state import RESTORED_KEY, put_changes, put_hard_state
 from bitnexus.storage.chain.history import completed_by
 from bitnexus.storage.chain.rows import (
@@ -52,25 +54,17 @@ from bitnexus.storage.errors import (
 )
 from bitnexus.storage.lmdb.environment import (
     META,
+    Databases,
     Environment,
+    Transaction,
     sync_directory,
 )
 from bitnexus.storage.lmdb.free_space import check_free
-from bitnexus.storage.lmdb.pages import LEAF, META_PAGE, PageFile
+from bitnexus.storage.lmdb.pages import LEAF, META_PAGE, Item, Meta, PageFile
 from bitnexus.storage.lmdb.progress import reporting_progress
 from bitnexus.storage.paths import exists
 from bitnexus.storage.sorted_runs.runs import KEY_BYTES
 from bitnexus.storage.sorted_runs.temporary import TemporaryTable
-
-if TYPE_CHECKING:
-    from collections.abc import Container, Iterable, Iterator, Sequence
-    from pathlib import Path
-
-    from bitnexus.consensus.block import Block, Tip
-    from bitnexus.consensus.ready import HardState
-    from bitnexus.storage.chain.contract import StoredHeader
-    from bitnexus.storage.lmdb.environment import Databases, Transaction
-    from bitnexus.storage.lmdb.pages import Item, Meta
 
 BUILDING: Final = ".rebuilt"
 DAMAGED: Final = ".damaged"

@@ -5,22 +5,15 @@ trust. It must be signed by a member, according to the membership changes since 
 such a block requires a member's private key.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
 from nacl.exceptions import BadSignatureError
 from nacl.signing import VerifyKey
 
-from bitnexus.consensus.block import SIGNATURE_BYTES, InvalidBlockError
+from bitnexus.consensus.block import SIGNATURE_BYTES, Block, InvalidBlockError
 from bitnexus.consensus.membership.history import Roster
+from bitnexus.storage.chain.contract import StoredHeader
 from bitnexus.storage.errors import DamagedBlockError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.chain.contract import StoredHeader
 
 
 def check_signed(block: Block | StoredHeader) -> None:

@@ -4,21 +4,14 @@ If a result fails verification, each of its nodes is computed from the node's tw
 damaged node therefore fails no read, and can wait for the scrubber.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from bitnexus.consensus.block import HASH_BYTES, Tip
 from bitnexus.consensus.merkle import leaf_hash, node_hash, verify_consistency, verify_inclusion
-from bitnexus.storage.chain.history import compact_range, consistency, inclusion
+from bitnexus.storage.chain.history import NodeReader, compact_range, consistency, inclusion
 from bitnexus.storage.chain.rows import NODE, verified_header
 from bitnexus.storage.errors import DamagedStoreError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.storage.chain.history import NodeReader
-    from bitnexus.storage.lmdb.environment import Environment, Transaction
+from bitnexus.storage.lmdb.environment import Environment, Transaction
 
 
 class StoredTree:

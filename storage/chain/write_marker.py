@@ -16,20 +16,14 @@ extra write is interrupted too, the next start reuses the id again. An acknowled
 always has an id that no other marker has.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from bitnexus.consensus.ready import HardState
-from bitnexus.storage.lmdb.environment import META
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.storage.lmdb.environment import Databases, Transaction
+from bitnexus.storage.lmdb.environment import META, Databases, Transaction
 
 WRITE_MARKER_KEY: Final = b"marker"
 WRITE_MARKER_ROWS: Final = ((None, WRITE_MARKER_KEY), (META, WRITE_MARKER_KEY), (META, b"witness"))

@@ -1,16 +1,12 @@
 """Extracts what the date index needs from a block's usual decisions, with the C library."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 
 from bitnexus.consensus.accounts.results import AccountState, StatusChange, count_plain
 from bitnexus.consensus.compiled import LIBRARY, Output, packed
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 MIN_COMPILED: Final = 3
 """For fewer decisions, the call of the library costs more than it saves."""

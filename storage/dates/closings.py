@@ -4,8 +4,6 @@ An entry can have a date that was already closed only while the lock in force is
 earlier lock. Without such a reopening, no account needs to be searched for that entry.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from operator import itemgetter
 

@@ -4,22 +4,16 @@ A row has the number of a list in place of a day, and the hash of an account's n
 amount. Accounts share a few lists, so that a save changes only a few leaves.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterator
 from heapq import merge
 from itertools import groupby, islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from zlib import crc32
 
-from bitnexus.consensus.accounts.operations import TransferTerms
+from bitnexus.consensus.accounts.operations import Movement, TransferTerms
 from bitnexus.storage.dates import tree
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from bitnexus.consensus.accounts.operations import Movement
-    from bitnexus.storage.dates.records import RecordStore
-    from bitnexus.storage.index.recent import Place
+from bitnexus.storage.dates.records import RecordStore
+from bitnexus.storage.index.recent import Place
 
 _LISTS: Final = 256
 _ALL: Final = -1

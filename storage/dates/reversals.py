@@ -4,14 +4,10 @@ The main index must search every newer run to show that a transfer has no follow
 with at most one leaf that a transfer is not reversed.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.storage.dates import id_tree
-
-if TYPE_CHECKING:
-    from bitnexus.storage.dates.records import RecordStore
+from bitnexus.storage.dates.records import RecordStore
 
 _PRESENT: Final = b"1"
 

@@ -12,22 +12,18 @@ secret, the cluster id and the salt, so no frame is valid in another file. A pay
 after its MAC has been verified.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from hmac import compare_digest
 from itertools import count
+from pathlib import Path
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from bitnexus.consensus.accounts.table import CHUNK_BYTES, AccountTable
 from bitnexus.storage.index.keyed_sums import SUM_BYTES, derive_key, keyed_sum
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 SNAPSHOT_FILE: Final = "accounts.snapshot"
 """The file's name in the index directory. Deleting the index deletes the snapshot too."""

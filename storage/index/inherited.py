@@ -5,10 +5,8 @@ neither read nor choose it. Its file is inside the index, so a rebuild returns t
 secret, even if an older release does the rebuild.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import msgspec
 from nacl.exceptions import CryptoError
@@ -16,9 +14,6 @@ from nacl.secret import SecretBox
 
 from bitnexus.storage.errors import StorageFailedError
 from bitnexus.storage.index.keyed_sums import derive_key
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 class Inheritance(msgspec.Struct, frozen=True):

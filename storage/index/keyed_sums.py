@@ -4,8 +4,6 @@ An unkeyed checksum detects disk corruption but not tampering, because an attack
 SipHash takes 7 µs for 4 KiB, compared with 3 µs for CRC-32 and 16 µs for BLAKE2b.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Final
 

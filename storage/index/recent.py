@@ -12,30 +12,29 @@ Each entry in a user's history has a *tag*, a one-byte hash of the transaction's
 rare kind therefore reads few unrelated transactions and needs no separate table.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from heapq import nsmallest
 from itertools import chain, count, islice, repeat
 from math import inf
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 from zlib import crc32
 
 import msgspec
 
 from bitnexus.consensus.accounts.results import count_plain, decode_decision
-from bitnexus.consensus.block import MAX_BLOCK_TRANSACTIONS, TRANSACTION_ID_BYTES, transaction_ids
+from bitnexus.consensus.block import (
+    MAX_BLOCK_TRANSACTIONS,
+    TRANSACTION_ID_BYTES,
+    Block,
+    transaction_ids,
+)
 from bitnexus.consensus.decisions import has_decisions
 from bitnexus.storage.errors import DuplicateTransactionError
 from bitnexus.storage.index.subjects import MARKS, decode_subject, subjects_of, transfer_subjects
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.block import Block
 
 # A place is packed into one integer, which is cheaper to store and compare than a tuple.
 POSITION_BITS: Final = 16

@@ -3,22 +3,26 @@
 Without the C library, a Python fallback takes twice as long.
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from functools import lru_cache
 from hashlib import sha256
 from itertools import compress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+
+lazy import numpy as np
+lazy from numpy.typing import NDArray
 
 from bitnexus.consensus.accounts.fast_path import status_changes_in
 from bitnexus.consensus.accounts.operations import Open, RecordTerms
 from bitnexus.consensus.accounts.results import count_plain, decode_decision
-from bitnexus.consensus.compiled import LIBRARY, hash_slices, read_heads
+from bitnexus.consensus.block import Block
+from bitnexus.consensus.compiled import LIBRARY, Users, hash_slices, read_heads
+from bitnexus.consensus.compiled import Heads as CompiledHeads
 from bitnexus.consensus.decisions import has_decisions
 from bitnexus.consensus.hashing import HASH_BYTES
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.consensus.transaction import transaction_ids
-from bitnexus.storage.chain.rows import count_of
+from bitnexus.storage.chain.rows import StoredBody, count_of
 from bitnexus.storage.index.recent import (
     POSITION_BITS,
     SIMPLE_TAGS,
@@ -33,20 +37,8 @@ from bitnexus.storage.index.subjects import (
     transfer_subjects,
     update_holds,
 )
-from bitnexus.storage.sorted_runs import lazy_numpy as np
-from bitnexus.storage.sorted_runs.columns import columns_of_keys, in_order
+from bitnexus.storage.sorted_runs.columns import Columns, columns_of_keys, in_order
 from bitnexus.storage.sorted_runs.runs import KEY_BYTES
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from numpy.typing import NDArray
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.compiled import Heads as CompiledHeads
-    from bitnexus.consensus.compiled import Users
-    from bitnexus.storage.chain.rows import StoredBody
-    from bitnexus.storage.sorted_runs.columns import Columns
 
 FEW: Final = 500
 """Up to this many transactions, the Python path is faster than the C library."""
@@ -76,7 +68,7 @@ class Heads(NamedTuple):
     id_keys: Columns
     user_keys: Columns
     """`id_keys` and `user_keys` hold only the keys, without the transaction locations."""
-    tags: NDArray[np.uint64]
+    tags: "NDArray[np.uint64]"  # noqa: UP037 - keeps the import lazy
     """The tag of each transaction's kind."""
     names: set[str]
 

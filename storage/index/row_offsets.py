@@ -18,27 +18,20 @@ A MAC in every index record would be rewritten by every merge, and a block's Mer
 as much space as small transactions.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate, pairwise
 from struct import Struct, pack, unpack_from
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
-from bitnexus.consensus.block import HASH_BYTES, MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS
+from bitnexus.consensus.block import HASH_BYTES, MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS, Block
 from bitnexus.consensus.compiled import LIBRARY, TABLE_LIBRARY, find_starts
-from bitnexus.storage.chain.rows import NUMBER, count_of
+from bitnexus.storage.chain.rows import NUMBER, StoredBody, count_of
 from bitnexus.storage.index.keyed_sums import KEY_BYTES, NO_KEY, SUM_BYTES, keyed_sum
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.chain.rows import StoredBody
-    from bitnexus.storage.index.recent import Place
-    from bitnexus.storage.lmdb.environment import BufferTransaction, Environment
+from bitnexus.storage.lmdb.environment import BufferTransaction, Environment
+lazy from bitnexus.storage.index.recent import Place
 
 PIECE_BYTES: Final = 4096
 

@@ -23,15 +23,16 @@ row or replay a row from an earlier index. Without the secret, a caller can only
 unverified and compare rows with the chain. A node rejects an index created without a secret.
 """
 
-from __future__ import annotations
-
 import shutil
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import islice, takewhile
+from pathlib import Path
 from secrets import token_bytes
-from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar
+from typing import Final, NamedTuple, Self
 from uuid import UUID
 
-from bitnexus.consensus.block import HASH_BYTES, TRANSACTION_ID_BYTES, ZERO_HASH
+from bitnexus.consensus.block import HASH_BYTES, TRANSACTION_ID_BYTES, ZERO_HASH, Block
+from bitnexus.storage.chain.rows import StoredBody
 from bitnexus.storage.errors import (
     DamagedStoreError,
     DuplicateTransactionError,
@@ -47,7 +48,7 @@ from bitnexus.storage.index.inherited import mac_secret
 from bitnexus.storage.index.keyed_sums import KEY_BYTES as SUM_KEY_BYTES
 from bitnexus.storage.index.keyed_sums import NO_KEY, derive_key
 from bitnexus.storage.index.recent import TAG_BITS, Place, kind_tag, listings_of
-from bitnexus.storage.index.records import records_of, user_key
+from bitnexus.storage.index.records import Records, records_of, user_key
 from bitnexus.storage.index.row_offsets import row_offsets_of
 from bitnexus.storage.index.subjects import (
     ACCOUNT,
@@ -61,15 +62,19 @@ from bitnexus.storage.index.subjects import (
 from bitnexus.storage.lmdb.environment import (
     META,
     MIB,
+    BufferTransaction,
+    Databases,
     Environment,
     Layout,
+    Transaction,
     create_environment,
     has_environment,
     is_damage,
 )
 from bitnexus.storage.lmdb.free_space import check_free
+from bitnexus.storage.lmdb.readers import Reader
 from bitnexus.storage.paths import is_dir, is_symlink
-from bitnexus.storage.sorted_runs.columns import bytes_of, in_order
+from bitnexus.storage.sorted_runs.columns import Columns, bytes_of, in_order
 from bitnexus.storage.sorted_runs.merging import RunWriter, reject_duplicates
 from bitnexus.storage.sorted_runs.names import NameWriter
 from bitnexus.storage.sorted_runs.runs import (
@@ -78,21 +83,10 @@ from bitnexus.storage.sorted_runs.runs import (
     KEY_BYTES,
     CorruptRunError,
     DuplicateKeyError,
+    ReadSlice,
     RunReader,
     databases_of,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-    from pathlib import Path
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.chain.rows import StoredBody
-    from bitnexus.storage.index.records import Records
-    from bitnexus.storage.lmdb.environment import BufferTransaction, Databases, Transaction
-    from bitnexus.storage.lmdb.readers import Reader
-    from bitnexus.storage.sorted_runs.columns import Columns
-    from bitnexus.storage.sorted_runs.runs import ReadSlice
 
 DEFAULT_MAP_BYTES: Final = 64 * MIB
 DEFAULT_RESERVE_BYTES: Final = 32 * MIB
@@ -126,8 +120,6 @@ _KNOWN_NAMES: Final = 250_000
 """Size of the cache of written user ids (about 25 MB). A miss costs a few microseconds."""
 _EMPTY_BYTES: Final = 128 << 10
 """Upper bound on the size of an empty index."""
-_Work = TypeVar("_Work")
-_Result = TypeVar("_Result")
 assert TRANSACTION_ID_BYTES == KEY_BYTES, "a transaction id must have the size of an index key"
 
 
@@ -590,7 +582,7 @@ class IndexStore:
             raise _duplicate(key + first, bytes_of(records[:, at : at + 1])[KEY_BYTES:])
         return ordered
 
-    def _lookup(self, read: Callable[[_Work], _Result], work: _Work) -> _Result:
+    def _lookup[Work, Result](self, read: Callable[[Work], Result], work: Work) -> Result:
         """Run `work` in a read transaction. Raises DamagedStoreError if a chunk is corrupt."""
         try:
             return read(work)

@@ -5,20 +5,14 @@ formats. A subject that is not a user starts with a mark. Each mark is a lone su
 for a byte that never occurs in UTF-8, so no user id can collide with another subject.
 """
 
-from __future__ import annotations
-
 from array import array
+from collections.abc import Sequence
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.accounts.operations import Movement, RecordTerms
-from bitnexus.consensus.accounts.results import AccountState, PeriodLock, StatusChange
+from bitnexus.consensus.accounts.results import AccountState, Decision, PeriodLock, StatusChange
 from bitnexus.consensus.compiled import LIBRARY, list_subjects
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.accounts.results import Decision
 
 ACCOUNT: Final = "\udcff"
 """Followed by an account's name: every decision that gives the account a new version."""

@@ -1,14 +1,9 @@
 """Checks the free disk space before a write."""
 
-from __future__ import annotations
-
 import os
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 from bitnexus.storage.errors import NoSpaceError, StorageFailedError
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 def free_bytes_at(directory: Path) -> int:

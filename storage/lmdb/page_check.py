@@ -6,19 +6,23 @@ The check covers the free list, the main database, and the paths to the given ke
 neighbours of each page on a path, because a deletion merges neighbours.
 """
 
-from __future__ import annotations
-
 import struct
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bitnexus.storage.errors import DamagedStoreError
-from bitnexus.storage.lmdb.pages import BIG, BRANCH, LEAF, SUB_DATABASE, TREE_BYTES, Tree
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
-
-    from bitnexus.storage.lmdb.pages import Item, Meta, PageFile
+from bitnexus.storage.lmdb.pages import (
+    BIG,
+    BRANCH,
+    LEAF,
+    SUB_DATABASE,
+    TREE_BYTES,
+    Item,
+    Meta,
+    PageFile,
+    Tree,
+)
 
 
 class KeyRange(NamedTuple):

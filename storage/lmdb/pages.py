@@ -5,21 +5,17 @@ that may be damaged are therefore read here, and the caller verifies the results
 format of 64-bit little-endian machines is supported.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import struct
 from bisect import bisect_right
+from collections.abc import Iterator
 from functools import partial
+from pathlib import Path
 from struct import Struct
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bitnexus.storage.errors import DamagedStoreError, StorageFailedError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 BRANCH: Final = 0x01
 LEAF: Final = 0x02

@@ -3,17 +3,13 @@
 `bitnexus node wait` polls the modification times of the stores, but a page check writes nothing.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
+from pathlib import Path
+from typing import Final
 
 INTERVAL_S: Final = 1.0
 

@@ -6,16 +6,12 @@ own reads are short, and `Environment.write` clears the slots of killed readers.
 live process, such as a tool that was left open, can only be reported by its process id.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from pathlib import Path
+from typing import Final, NamedTuple, Protocol
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from pathlib import Path
-
-    import lmdb
+import lmdb
 
 LONG_S: Final = 15.0
 """The age at which a read transaction is reported. The node's own reads take milliseconds."""

@@ -8,20 +8,20 @@ holds one cluster. It is a read model that can be rebuilt from the chain, and co
 overwritten.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from itertools import pairwise
 from operator import itemgetter
-from typing import TYPE_CHECKING, Protocol, Self
+from types import TracebackType
+from typing import Protocol, Self
 
-from psycopg import OperationalError, errors
+from psycopg import AsyncConnection, AsyncCursor, OperationalError, errors
 
-from bitnexus.consensus.block import ZERO_HASH, InvalidTransactionError, is_format_switch
+from bitnexus.consensus.block import ZERO_HASH, Block, InvalidTransactionError, is_format_switch
 from bitnexus.consensus.decisions import has_decisions
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 from bitnexus.storage.postgres.connection import connect
@@ -29,6 +29,7 @@ from bitnexus.storage.postgres.decision_rows import (
     DECISION_COLUMNS,
     ENTRY_COLUMNS,
     PAYMENT_COLUMNS,
+    Values,
     decision_rows,
 )
 from bitnexus.storage.postgres.frozen_writer import MESSAGE_BYTES
@@ -58,15 +59,6 @@ from bitnexus.storage.postgres.schema import (
     update_views,
 )
 from bitnexus.storage.postgres.search_indexes import build_search_indexes
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
-    from types import TracebackType
-
-    from psycopg import AsyncConnection, AsyncCursor
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.postgres.decision_rows import Values
 
 _CONNECTION_DEFAULTS = {
     "connect_timeout": "5",

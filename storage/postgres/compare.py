@@ -6,21 +6,23 @@ from the chain's bytes. All reads use one snapshot, so checkpointing can continu
 are then compared with the rows that they derive from.
 """
 
-from __future__ import annotations
-
 import json
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import IntEnum, StrEnum, unique
 from itertools import zip_longest
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 from uuid import UUID
 
 import msgspec
+from psycopg import AsyncConnection
 
 from bitnexus.consensus.accounts.results import count_plain, records_in
-from bitnexus.consensus.block import InvalidTransactionError, decode_transaction
+from bitnexus.consensus.block import Block, InvalidTransactionError, decode_transaction
+from bitnexus.storage.chain.store import ChainStore
+from bitnexus.storage.postgres.checkpoint import BlockReader, CheckpointStore, Progress
 from bitnexus.storage.postgres.decision_rows import (
     DECISION_COLUMNS,
     ENTRY_COLUMNS,
@@ -40,15 +42,6 @@ from bitnexus.storage.postgres.schema import (
     has_states,
     installed_version,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping, Sequence
-
-    from psycopg import AsyncConnection
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.chain.store import ChainStore
-    from bitnexus.storage.postgres.checkpoint import BlockReader, CheckpointStore, Progress
 
 _READ_BYTES = 4 << 20
 _READ_BLOCKS = 1_000

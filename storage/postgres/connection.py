@@ -12,18 +12,14 @@ A connection string can be indirect: `env:NAME` reads the environment variable N
 `file:/PATH` reads a file.
 """
 
-from __future__ import annotations
-
 import os
 import re
+from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from psycopg import AsyncConnection, Error, OperationalError, ProgrammingError
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
 
 FILE_PREFIX: Final = "file:"
 _ENVIRONMENT_PREFIX: Final = "env:"

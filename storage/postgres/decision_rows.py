@@ -4,26 +4,26 @@ The copy writes these rows, and the comparison expects them. Ids are 16 bytes, w
 form of a uuid. A jsonb value is msgpack in a `msgspec.Raw`.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterator, Sequence
 from datetime import date, timedelta
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
-from bitnexus.consensus.accounts.operations import FollowUp, LockPeriod, Movement, kind_of
-from bitnexus.consensus.accounts.results import TransferStatus, decisions_in
+from bitnexus.consensus.accounts.operations import (
+    Draw,
+    FollowUp,
+    LockPeriod,
+    Movement,
+    Posting,
+    kind_of,
+)
+from bitnexus.consensus.accounts.results import AccountState, Decision, TransferStatus, decisions_in
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.payload import ENCODER
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from bitnexus.consensus.accounts.operations import Draw, Posting
-    from bitnexus.consensus.accounts.results import AccountState, Decision
-    from bitnexus.consensus.block import Block
-
-Values = tuple[Any, ...]
+type Values = tuple[Any, ...]
 
 _DECISION_PAYMENT_COLUMNS: Final = {
     "amounts": "jsonb",

@@ -9,16 +9,11 @@ safe, because PostgreSQL rolls the transaction back.
 PostgreSQL lets a role inspect and terminate its own sessions, also behind a pooler.
 """
 
-from __future__ import annotations
+from typing import Final
 
-from typing import TYPE_CHECKING, Final
-
-from psycopg import errors
+from psycopg import AsyncConnection, errors
 
 from bitnexus.storage.postgres.schema import LOCK_KEY, CheckpointError
-
-if TYPE_CHECKING:
-    from psycopg import AsyncConnection
 
 FROZEN_S: Final = 15.0
 """How long the server must have waited for the writer's next statement or COPY message."""

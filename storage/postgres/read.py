@@ -7,16 +7,23 @@ has a row in `transactions` too, but the block holds its decision. The data is u
 caller must verify each block.
 """
 
-from __future__ import annotations
-
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
+from psycopg import AsyncConnection
 
-from bitnexus.consensus.block import ZERO_HASH, Header, block_from_parts
+from bitnexus.consensus.block import ZERO_HASH, Block, Header, block_from_parts
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
-from bitnexus.storage.postgres.compare import Table, changed_decisions, changed_in, stored_rows
+from bitnexus.storage.postgres.compare import (
+    Difference,
+    Row,
+    Table,
+    changed_decisions,
+    changed_in,
+    stored_rows,
+)
 from bitnexus.storage.postgres.rows import BLOCK_COLUMNS
 from bitnexus.storage.postgres.schema import (
     CheckpointError,
@@ -24,14 +31,6 @@ from bitnexus.storage.postgres.schema import (
     has_accounts,
     installed_version,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable
-
-    from psycopg import AsyncConnection
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.postgres.compare import Difference, Row
 
 _NO_END: Final = (1 << 63) - 1
 """An upper bound on block indexes."""

@@ -10,14 +10,10 @@ restrictions on the tables from which its rows derive, which are its *sources*. 
 `revisions/partition_grants.sql` applies the first rule to the partitions that the copy adds later.
 """
 
-from __future__ import annotations
+from typing import Final
 
-from typing import TYPE_CHECKING, Final
-
+from psycopg import AsyncConnection
 from psycopg.sql import SQL
-
-if TYPE_CHECKING:
-    from psycopg import AsyncConnection
 
 _CHAIN: Final = ("blocks", "transactions")
 _SOURCES: Final[dict[str, tuple[str, ...]]] = {

@@ -4,22 +4,16 @@ Transaction rows are packed here at half the cost of psycopg's row writer. They 
 slices, because encoding a whole block at once would block the event loop.
 """
 
-from __future__ import annotations
-
 import struct
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator, Sequence
+from typing import Any
 
 import msgspec
 
 from bitnexus.consensus.accounts.results import count_plain, decode_decision
-from bitnexus.consensus.block import decode_transaction
+from bitnexus.consensus.block import Block, decode_transaction
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.storage.errors import StorageError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from bitnexus.consensus.block import Block
 
 BLOCK_COLUMNS = (
     "index",

@@ -5,17 +5,12 @@ parent only, built concurrently on each partition, and then attached. It becomes
 last partition, and new partitions inherit it. An interrupted build resumes at the next run.
 """
 
-from __future__ import annotations
+from typing import Final
 
-from typing import TYPE_CHECKING, Final
-
-from psycopg import errors
+from psycopg import AsyncConnection, errors
 from psycopg.sql import SQL, Composable, Identifier
 
 from bitnexus.storage.postgres.schema import CheckpointSchemaError, wait_for_writer_lock
-
-if TYPE_CHECKING:
-    from psycopg import AsyncConnection
 
 # No key has an unlimited size, because a value that does not fit into an index stops the copy.
 # jsonb_path_ops stores hashes.

@@ -5,19 +5,14 @@ three columns are the two key halves and the place, in native byte order. A stor
 bytes, big-endian (see `storage.sorted_runs.runs`).
 """
 
-from __future__ import annotations
+from collections.abc import Iterable, Sequence
+from typing import Final
 
-from typing import TYPE_CHECKING, Final
+lazy import numpy as np
+lazy from numpy.typing import NDArray
 
-from bitnexus.storage.sorted_runs import lazy_numpy as np
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from numpy.typing import NDArray
-
-    Columns = NDArray[np.uint64]
-    """An array of shape (3, number of records)."""
+type Columns = NDArray[np.uint64]
+"""An array of shape (3, number of records)."""
 
 _STORED: Final = ">u8"
 _COLUMNS: Final = 3

@@ -6,31 +6,25 @@ Large sets use numpy, whose fixed overhead equals about 60 single tests. A singl
 runs would need one test instead of about ten, but every commit would dirty random pages.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from hashlib import sha256
 from importlib import import_module
 from itertools import islice
 from struct import Struct
 from threading import Thread
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.storage.sorted_runs import lazy_numpy as np
-from bitnexus.storage.sorted_runs.columns import columns_of_keys
+lazy import numpy as np
+lazy from numpy.typing import NDArray
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+from bitnexus.storage.sorted_runs.columns import Columns, columns_of_keys
 
-    from numpy.typing import NDArray
-
-    from bitnexus.storage.sorted_runs.columns import Columns
-
-    Cells = NDArray[np.uint64]
-    Sieve = Callable[[int, bytearray], list[bytes]]
-    """Returns the keys that may be in a filter, given its cell count and a non-empty prefix."""
-    Summary = tuple[bytes, bytes, Sequence[int]]
-    """A run's least and greatest key, and either all cells of its filter or `NO_FILTER`."""
+type Cells = NDArray[np.uint64]
+type Sieve = Callable[[int, bytearray], list[bytes]]
+"""Returns the keys that may be in a filter, given its cell count and a non-empty prefix."""
+type Summary = tuple[bytes, bytes, Sequence[int]]
+"""A run's least and greatest key, and either all cells of its filter or `NO_FILTER`."""
 
 CELL_BYTES: Final = 8
 MANY_KEYS: Final = 64

@@ -13,15 +13,18 @@ larger budget takes effect without a rebuild.
 Each commit is planned in a read transaction, which may be slow, and then written.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import islice, takewhile
 from secrets import token_bytes
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+import lmdb
 
 from bitnexus.storage.index.keyed_sums import NO_KEY, keyed_sum
+from bitnexus.storage.lmdb.environment import Databases, Transaction
 from bitnexus.storage.sorted_runs.columns import (
+    Columns,
     bytes_of,
     columns_of,
     count_through,
@@ -40,20 +43,12 @@ from bitnexus.storage.sorted_runs.runs import (
     CorruptRunError,
     DuplicateKeyError,
     Manifest,
+    ReadSlice,
     Run,
     RunReader,
     chunk_key,
     encode_manifest,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    import lmdb
-
-    from bitnexus.storage.lmdb.environment import Databases, Transaction
-    from bitnexus.storage.sorted_runs.columns import Columns
-    from bitnexus.storage.sorted_runs.runs import ReadSlice
 
 MERGED_RUNS: Final = 4
 SMALL_RUN: Final = 6 * CHUNK_RECORDS
@@ -71,7 +66,7 @@ _CHUNK_BYTES: Final = CHUNK_RECORDS * RECORD_BYTES
 _PREFETCHED_BYTES: Final = _SOURCE_CHUNKS * _CHUNK_BYTES
 """Consecutive chunks are usually adjacent in the file."""
 _SALT_BYTES: Final = 8
-_Row = tuple[bytes, bytes]
+type _Row = tuple[bytes, bytes]
 
 
 @dataclass(slots=True)

@@ -12,24 +12,18 @@ Changing or hiding a name requires the MAC key, because the manifest contains ea
 and is bound to one value of `applied`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from heapq import merge
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from bitnexus.storage.index.keyed_sums import NO_KEY, SUM_BYTES, keyed_sum
-from bitnexus.storage.lmdb.environment import META
+from bitnexus.storage.lmdb.environment import META, Databases, Transaction
 from bitnexus.storage.sorted_runs.runs import APPLIED_KEY, NUMBER, CorruptRunError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-
-    from bitnexus.storage.lmdb.environment import Databases, Transaction
 
 MERGED_RUNS: Final = 4
 SMALL_RUN: Final = 1_000

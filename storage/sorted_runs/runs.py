@@ -30,25 +30,26 @@ filter saves one read per key. The first filter that does not fit gets a prefix.
 not in memory is searched in the run itself, because a chunk is 128 times smaller than a part.
 """
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+import lmdb
 import msgspec
+lazy import numpy as np
 
 from bitnexus.storage.index.keyed_sums import NO_KEY, SUM_BYTES, keyed_sum
-from bitnexus.storage.lmdb.environment import META
-from bitnexus.storage.sorted_runs import lazy_numpy as np
-from bitnexus.storage.sorted_runs.columns import bytes_of
+from bitnexus.storage.lmdb.environment import META, BufferTransaction, Databases, Transaction
+from bitnexus.storage.sorted_runs.columns import Columns, bytes_of
 from bitnexus.storage.sorted_runs.filters import (
     CELL_BYTES,
     NO_FILTER,
     PART_CELLS,
+    Summary,
     are_absent,
     count_cells,
     fitting_cells,
@@ -56,18 +57,9 @@ from bitnexus.storage.sorted_runs.filters import (
     make_sieve,
 )
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
-    import lmdb
-
-    from bitnexus.storage.lmdb.environment import BufferTransaction, Databases, Transaction
-    from bitnexus.storage.sorted_runs.columns import Columns
-    from bitnexus.storage.sorted_runs.filters import Summary
-
-    ReadSlice = Callable[[str, bytes, int, int], bytes]
-    """See `Environment.read_slice`."""
-    _Cursor = lmdb.Cursor[bytes] | lmdb.Cursor[memoryview]
+type ReadSlice = Callable[[str, bytes, int, int], bytes]
+"""See `Environment.read_slice`."""
+type _Cursor = lmdb.Cursor[bytes] | lmdb.Cursor[memoryview]
 
 KEY_BYTES: Final = 16
 RECORD_BYTES: Final = 24

@@ -3,24 +3,25 @@
 The directory is deleted when the object is collected or the process exits. Not thread-safe.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import weakref
+from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.storage.errors import StorageFailedError
-from bitnexus.storage.lmdb.environment import MIB, Environment, Layout, create_environment
+from bitnexus.storage.lmdb.environment import (
+    MIB,
+    Databases,
+    Environment,
+    Layout,
+    Transaction,
+    create_environment,
+)
 from bitnexus.storage.sorted_runs.columns import columns_at
 from bitnexus.storage.sorted_runs.merging import RunWriter
 from bitnexus.storage.sorted_runs.runs import databases_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from bitnexus.storage.lmdb.environment import Databases, Transaction
 
 _TABLE: Final = "rows"
 _LAYOUT: Final = Layout("temporary", 1, databases_of(_TABLE))

@@ -4,15 +4,12 @@ The signer is a malicious member that seals what no honest node would, so only t
 can reject a case.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from dataclasses import dataclass, field
 from hashlib import sha256, sha512
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING
 
 import msgspec
 from nacl.bindings import crypto_scalarmult_ed25519_base_noclamp
@@ -20,6 +17,7 @@ from nacl.signing import SigningKey
 
 from bitnexus.consensus.block import (
     MAX_TIMESTAMP_US,
+    Block,
     Header,
     Sealer,
     assemble_block,
@@ -37,9 +35,6 @@ from bitnexus.consensus.merkle import (
 )
 from bitnexus.node.proofs.signed_head import Head, key_id, origin_of
 from bitnexus.node.proofs.verify import ProofError, verify_proof
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.block import Block
 
 VECTORS = Path(__file__).parents[1] / "vectors"
 GOLDEN = json.loads((VECTORS / "proof.json").read_text(encoding="utf-8"))["proof"]

@@ -1,19 +1,13 @@
 """Load, probes and a forced recovery for tests that change an `InProcessCluster`'s members."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
-from bitnexus.node.protocol.outcomes import NodeFailedError, RefusedError
+from bitnexus.node.protocol.outcomes import NodeFailedError, NodeReceipt, RefusedError
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
 from tests.support.in_process_cluster import TIMEOUT_S, InProcessCluster
-
-if TYPE_CHECKING:
-    from bitnexus.node.protocol.outcomes import NodeReceipt
 
 
 def has_removed_alarm(node):

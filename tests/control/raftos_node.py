@@ -4,15 +4,10 @@ Its `Node`, `State`, roles, log, storage and `UDPProtocol` run unchanged. Only t
 the protocol is replaced, so that messages can travel over the simulator's network or ZeroMQ.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from pathlib import Path
 from unittest import mock
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 class Wire:

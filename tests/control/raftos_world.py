@@ -5,15 +5,13 @@ apply to raftos are omitted: those of saves, clocks, forged blocks and the start
 crash is a power cut.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
 from unittest import mock
 
+from bitnexus.cluster.checker.check import WriteOutcome
 from bitnexus.cluster.simulation.events import Clock, EventQueue
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario, SimulatedFault
 from bitnexus.cluster.simulation.nemesis import Nemesis
@@ -23,12 +21,8 @@ from bitnexus.consensus.ready import Role
 from bitnexus.node.member.channel import Channel
 from tests.control.raftos_history import History
 from tests.control.raftos_node import Disk, RaftosNode, id_of
-from tests.control.raftos_watch import RaftosView, Watch
+from tests.control.raftos_watch import Finding, RaftosView, Watch
 from tests.control.virtual_time import VirtualLoop
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.checker.check import WriteOutcome
-    from tests.control.raftos_watch import Finding
 
 WRITE_BACK_US = 5 * MICROS_PER_SECOND
 """The interval of the kernel's write-back. Linux may wait up to 30 s."""

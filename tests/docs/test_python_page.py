@@ -25,6 +25,11 @@ SCRIPT, BATCH, BALANCES, PAST, FASTAPI, PROOF = examples("develop/python.md", "p
 (FAULT_TEST,) = examples("develop/testing.md", "python", "Fault tests")
 (EMBEDDED,) = examples("examples/embedding.md", "python")
 DEADLINE_S = 60.0
+CLIENT_ERRORS = [
+    name
+    for name in bitnexus.__all__
+    if getattr(getattr(bitnexus, name), "__module__", "") == "bitnexus.node.client.errors"
+]
 
 
 @pytest.fixture
@@ -123,5 +128,5 @@ def test_the_embedded_node(tmp_path):
 
 
 def test_every_error_of_the_client_is_in_the_table():
-    for name in bitnexus._NAMES["node.client.errors"].split():
+    for name in CLIENT_ERRORS:
         assert f"`{name}`" in text_of("develop/python.md")

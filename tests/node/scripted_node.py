@@ -53,7 +53,7 @@ class Seen:
         return dict(part.split("=") for part in query.split("&") if part)
 
 
-Step = Answer | HangUp | Silence
+type Step = Answer | HangUp | Silence
 SCRIPTED_URLS = set()
 """The running scripted nodes. `conftest` turns the client's cluster check off for these URLs."""
 

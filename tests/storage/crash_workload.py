@@ -13,29 +13,24 @@ The steps are the same in every run, so `states` can compute the expected state 
 the children inherit them.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal
 import sys
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import lmdb
 
 import bitnexus.node.index.batches
 import bitnexus.storage.lmdb.environment
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.index import process as index_process
 from bitnexus.node.index.batches import apply_through
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.chain.store import ChainStore
 from tests.storage.builders import RESERVE_BYTES, Author
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.block import Block
 
 MAP_BYTES = 1 << 18
 """Small enough that the map grows twice during the workload."""
@@ -65,7 +60,7 @@ class Restart:
     loses_index: bool
 
 
-Step = Save | Index | Restart
+type Step = Save | Index | Restart
 
 
 @dataclass(frozen=True)

@@ -57,7 +57,7 @@ class Renamed:
     target: str
 
 
-Event = Printed | Written | Synced | Renamed
+type Event = Printed | Written | Synced | Renamed
 
 
 class TracingError(Exception):

@@ -9,25 +9,20 @@ a saved result again. A peer that is not installed is skipped, with installation
 full run takes about an hour and needs an otherwise idle machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import shutil
 import sys
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.bench.figures import BenchError, Workload, write_result
 from bitnexus.cluster.bench.plan import LEDGER, make_plan
 from bitnexus.cluster.bench.report import print_result, write_pictures
 from bitnexus.cluster.local.process import raise_file_limit
 from tools.bench.run import PEERS, run_all
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from tools.bench.store import Store
+from tools.bench.store import Store
 
 INTERRUPTED: Final = 130
 """The conventional exit status after SIGINT."""

@@ -5,29 +5,24 @@ Each job runs directly after a restart, on ledgers of several sizes from `old_le
 Usage: `python -m tools.bench.aging [--payments N...] [--only PATTERN...]`.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys
 import tempfile
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import astuple
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import psycopg
 
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.node.system.files.folder_lock import DirectoryLock
+from tools.bench.aging_cost import Cost
 from tools.bench.aging_jobs import all_jobs
 from tools.bench.aging_node import Subject
 from tools.bench.old_ledger import SUMMARY_FILE, VARIANTS, build
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
-    from tools.bench.aging_cost import Cost
 
 _ROW: Final = "{:32}{:>20}{:>10}{:>10}{:>8}{:>15}"
 _FORMATS: Final = (".4f", ".3f", ".0f", ",")

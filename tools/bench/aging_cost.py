@@ -1,20 +1,16 @@
 """Measures the time and memory that all descendants of this process use during one job."""
 
-from __future__ import annotations
-
 import os
 import resource
 import threading
 import time
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.bench.processes import own_memory_mib, with_children
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 _SAMPLE_S: Final = 0.05
 _SETTLE_S: Final = 0.2

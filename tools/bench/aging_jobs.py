@@ -3,27 +3,21 @@
 A job prepares itself, and does its work inside `with measured() as cost`.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from contextlib import ExitStack, closing
 from functools import partial
 from http.client import HTTPConnection
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 from uuid import uuid4
 
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.local.directory import free_ports
 from bitnexus.node.config import CHAIN_DIRECTORY, INDEX_DIRECTORY
 from tools.bench.aging_cost import Cost, measured
-from tools.bench.aging_node import DATE_INDEX_METRIC, LEDGER_PATH, PAYMENT
+from tools.bench.aging_node import DATE_INDEX_METRIC, LEDGER_PATH, PAYMENT, Subject
 from tools.bench.aging_takeover import from_packed_copy, from_snapshot, from_standby, pack, unpack
 from tools.bench.old_ledger import RARE
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
-    from tools.bench.aging_node import Subject
 
 _TIMEOUT_S: Final = 600
 

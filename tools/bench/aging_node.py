@@ -1,7 +1,5 @@
 """Runs one release on a copy of an old ledger, for the jobs in `aging_jobs.py`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math
@@ -10,10 +8,12 @@ import shlex
 import shutil
 import subprocess
 import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 import msgspec
 import psycopg
@@ -22,16 +22,10 @@ from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.stage import get, parse_metrics, post
 from bitnexus.cluster.local.postgres import EmbeddedPostgres
 from bitnexus.cluster.local.process import last_lines
-from bitnexus.node.config import NODE_FILE, dump_toml, load_config
+from bitnexus.node.config import NODE_FILE, NodeConfig, dump_toml, load_config
 from bitnexus.storage.postgres.checkpoint import prepare
 from tools.bench.aging_cost import settle
 from tools.bench.old_ledger import SUMMARY_FILE, OldLedger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from pathlib import Path
-
-    from bitnexus.node.config import NodeConfig
 
 LEDGER_PATH: Final = "/api/v1/ledger/"
 PAYMENT: Final = {"from": "customers:0500", "to": "merchants:50", "amount": "1", "currency": "EUR"}

@@ -4,29 +4,29 @@ Each takeover loses the only voter, and works on copies of the node, its backup 
 PostgreSQL. Its time runs from the operator's first command until a new payment is committed.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 from uuid import uuid4
 
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.stage import get, parse_metrics
 from bitnexus.cluster.local.directory import free_ports
 from bitnexus.node.system.files.pending_audit import PENDING_AUDIT_FILE
-from tools.bench.aging_cost import measured, settle
-from tools.bench.aging_node import DATE_INDEX_METRIC, LEDGER_PATH, PAYMENT, configure
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from pathlib import Path
-
-    from tools.bench.aging_cost import Cost
-    from tools.bench.aging_node import RunningNode, Subject
+from tools.bench.aging_cost import Cost, measured, settle
+from tools.bench.aging_node import (
+    DATE_INDEX_METRIC,
+    LEDGER_PATH,
+    PAYMENT,
+    RunningNode,
+    Subject,
+    configure,
+)
 
 SNAPSHOT_AGE: Final = 1_000
 """The number of payments that the snapshot lacks. Each has its own block."""

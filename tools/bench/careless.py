@@ -1,7 +1,5 @@
 """A client that repeats the mistakes after which a node must free memory. Its calls block."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

@@ -1,17 +1,15 @@
 """Measures pages that an application reads from the ledger's PostgreSQL copy, over TLS."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import psycopg
 
 from bitnexus.cluster.bench import payments
 from bitnexus.cluster.bench.figures import BenchError, Measure, Workload
-from bitnexus.cluster.bench.plan import LEDGER
+from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder
 from bitnexus.cluster.bench.processes import with_children
 from bitnexus.cluster.bench.secure_loads import MIXES, measure_round, prepare_stage, secured
 from bitnexus.cluster.bench.stage import Stage, options_for
@@ -19,9 +17,6 @@ from bitnexus.cluster.local.supervisor import LocalCluster
 from bitnexus.storage.postgres.rows import BLOCK_COLUMNS
 from bitnexus.storage.postgres.schema import wait_for_writer_lock
 from tools.bench.postgres import NO_TLS, enable_tls, programs_on_path, start_server
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.bench.plan import Plan, Recorder
 
 COPY_LOADS: Final = {
     Workload.COPY_PAGES_8: MIXES[Workload.PAGES_8],

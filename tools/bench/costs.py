@@ -3,27 +3,21 @@
 Usage: `python -m tools.bench.costs [--seed N] [--rows N] [--only PATTERN...]`.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, chdir
 from fnmatch import fnmatchcase
 from itertools import product
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bitnexus import LedgerClientError
 from bitnexus.cluster.bench.figures import BenchError
-from tools.bench.costs_jobs import ACCOUNTS, SECTIONS
+from tools.bench.costs_jobs import ACCOUNTS, SECTIONS, Section, Size
+from tools.bench.costs_kinds import Job
 from tools.bench.costs_site import FEW, FEW_ROWS, MANY, Shape, Tenant, running_site
 from tools.public_api import all_commands
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from tools.bench.costs_jobs import Section, Size
-    from tools.bench.costs_kinds import Job
 
 FACTOR: Final = 10
 MAX_GROWTH: Final = 2.5
@@ -48,7 +42,7 @@ class Cost(NamedTuple):
         return 1e6 * self.cpu_s / self.rows
 
 
-Costs = dict[str, Cost | str]
+type Costs = dict[str, Cost | str]
 """The cost of each job, or its error."""
 
 

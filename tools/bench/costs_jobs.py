@@ -5,15 +5,16 @@ of jobs, and `Tenant.fill` has the placeholders.
 """
 # ruff: noqa: E501 - one job per line
 
-from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
 
 from bitnexus import NewTransaction, NewTransfer
 from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.accounts.operations import MAX_BATCH_OPERATIONS
 from tools.bench.costs_kinds import (
     Each,
+    Job,
     batch,
     call,
     command,
@@ -26,11 +27,6 @@ from tools.bench.costs_kinds import (
     stream,
 )
 from tools.bench.costs_site import FEW, FEW_ROWS, MANY, Site
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from tools.bench.costs_kinds import Job
 
 
 class Size(NamedTuple):

@@ -3,8 +3,6 @@
 Every text is a template for `Tenant.fill`. A job builds its input first, which is not timed.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import socket
@@ -13,16 +11,14 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.errors import ExitCode
 from tools.bench import old_ledger
+from tools.bench.costs_site import Tenant
 
-if TYPE_CHECKING:
-    from tools.bench.costs_site import Tenant
-
-Run = Callable[[], object]
+type Run = Callable[[], object]
 
 QUERY_FILES: Final = (
     "books/postgresql.md",

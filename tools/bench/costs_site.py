@@ -5,8 +5,6 @@ two tenants with the same kinds of rows. The rows of `many` grow with the ledger
 `few` always has `FEW_ROWS` rows of each kind, but the past of its accounts grows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -15,6 +13,7 @@ import shlex
 import ssl
 import subprocess
 import time
+from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -24,7 +23,7 @@ from itertools import count
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from urllib.parse import quote, urljoin
 
 import psycopg
@@ -44,9 +43,6 @@ from bitnexus.node.protocol.rights import ALL_RIGHTS, Right
 from bitnexus.storage.postgres.checkpoint import prepare
 from tools.bench import old_ledger
 from tools.bench.aging_node import LEDGER_PATH, configure
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 FEW: Final = "few"
 MANY: Final = "many"

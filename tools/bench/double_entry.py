@@ -1,23 +1,19 @@
 """Benchmarks double entry in SQL (`double_entry.sql`) on PostgreSQL with a synchronous standby."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import psycopg
 
 from bitnexus.cluster.bench.figures import BenchError, Workload
 from bitnexus.cluster.bench.secure_loads import MIXES, READ_PAGES
 from bitnexus.cluster.bench.stage import ACCOUNTS, BATCH
+from bitnexus.cluster.bench.timings import Timings
 from tools.bench import payments
 from tools.bench.loads import pgbench
 from tools.bench.postgres import NO_TLS, PRIMARY, Postgres, enable_tls, programs_on_path
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.bench.timings import Timings
 
 _SCHEMA: Final = Path(__file__).with_suffix(".sql")
 _LAST: Final = ACCOUNTS - 1

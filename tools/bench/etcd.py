@@ -5,8 +5,6 @@ wrk loads the JSON gateway. h2load loads gRPC with a prebuilt request, `/etcdser
 status, so the store's revision is compared before and after the load.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json
@@ -16,22 +14,19 @@ import struct
 import subprocess
 from contextlib import suppress
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final
+from pathlib import Path
+from typing import Any, Final
 
 import httpx
 
 from bitnexus.cluster.bench.figures import BenchError, Workload
 from bitnexus.cluster.bench.stage import wait_until
+from bitnexus.cluster.bench.timings import Timings
 from bitnexus.cluster.bench.wrk import MISSING, find_wrk
 from bitnexus.cluster.local.directory import free_ports
 from bitnexus.cluster.local.process import Program, SupervisedProcess, last_lines
 from tools.bench.loads import h2load
 from tools.bench.store import CONTENT, HOST, Store
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from bitnexus.cluster.bench.timings import Timings
 
 MEMBERS: Final = ("m1", "m2", "m3")
 PUT_SCRIPT: Final = """

@@ -9,8 +9,6 @@ runs once with cold caches. Both values are compared with the baseline for this 
 `guard.json`. `--renew` updates the baseline.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import hashlib
@@ -19,11 +17,12 @@ import sys
 import time
 import uuid
 from collections import deque
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from random import Random
-from types import SimpleNamespace
-from typing import TYPE_CHECKING, Final, cast
+from types import FrameType, SimpleNamespace
+from typing import Final, cast
 from urllib.parse import quote, urlsplit
 
 import msgspec
@@ -32,36 +31,28 @@ from nacl.signing import SigningKey
 
 from bitnexus.cluster.bench.stage import SUBMIT_PATH, single_body, transaction
 from bitnexus.cluster.bench.timings import no_collection
-from bitnexus.consensus.block import Sealer
+from bitnexus.consensus.block import Block, Sealer
 from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
-from bitnexus.consensus.messages import decode_message, encode_message
+from bitnexus.consensus.messages import AnyMessage, MemberId, decode_message, encode_message
 from bitnexus.consensus.raft import Raft
+from bitnexus.consensus.ready import Save
 from bitnexus.node.api.http.authentication import Authentication
 from bitnexus.node.api.http.connection import HttpConnection
 from bitnexus.node.api.http.service import Service
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.member.admission import Admission
+from bitnexus.node.member.channel import Channel
 from bitnexus.node.member.driver import Driver
+from bitnexus.node.member.effects import Effects
 from bitnexus.node.member.mempool import QueueLimits
+from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.member.replica import Replica
 from bitnexus.node.runtime.calls import SubmissionTracker
 from bitnexus.node.runtime.monitors.routing import RoutingView
+from bitnexus.node.runtime.node import Node
 from bitnexus.storage.chain.memory import MemoryChain
-from bitnexus.storage.index.recent import Lookup, RecentIndex
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from types import FrameType
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.messages import AnyMessage, MemberId
-    from bitnexus.consensus.ready import Save
-    from bitnexus.node.member.channel import Channel
-    from bitnexus.node.member.effects import Effects
-    from bitnexus.node.member.pending_submissions import Submission
-    from bitnexus.node.runtime.node import Node
-    from bitnexus.storage.index.recent import Place
+from bitnexus.storage.index.recent import Lookup, Place, RecentIndex
 
 BASELINE: Final = Path(__file__).with_name("guard.json")
 MARGIN: Final = 0.20

@@ -5,29 +5,24 @@ batch and as a plain batch, in alternating turns. The exit code is 1 if the grou
 reach `MIN_RATIO` times the rate of the plain batch for trades.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys
 import time
+from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from itertools import count, islice
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.stage import options_for, running
 from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.input.operation_lists import OperationList
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from bitnexus.node.protocol.input.operation_lists import OperationList
-
-    _Entry = Callable[[OperationList, int], None]
+type _Entry = Callable[[OperationList, int], None]
 
 MIN_RATIO: Final = 0.8
 _ENTRIES: Final = {"sequential groups": 40, "groups in a batch": 250, "plain batch": 250}

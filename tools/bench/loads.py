@@ -4,20 +4,16 @@ A Python client would use more CPU than the servers being measured. Any failed r
 load.
 """
 
-from __future__ import annotations
-
 import math
 import os
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
 
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.processes import find_in, output_of
 from bitnexus.cluster.bench.timings import Timings
 from bitnexus.cluster.local.postgres import find_programs
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from pathlib import Path
 
 _LOG_FIELDS: Final = 3
 _CONNECTED_IN_A_SECOND: Final = 100

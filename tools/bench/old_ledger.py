@@ -7,16 +7,15 @@ of the *reported month* are equally many at every size, so reports on them have 
 Usage: `python -m tools.bench.old_ledger DIRECTORY [--payments N] [--variant NAME]`.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing
 from datetime import UTC, date, datetime, timedelta
 from itertools import islice
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -25,7 +24,7 @@ from bitnexus.cluster.bench.prefill import OfflineLeader, build_indexes, save_bl
 from bitnexus.cluster.local.directory import FREE_PORT, Shape, open_directory
 from bitnexus.consensus.accounts import operations
 from bitnexus.consensus.accounts.operations import Capture, Posting, Reverse, TransferTerms, Void
-from bitnexus.consensus.block import Sealer, encode_transaction, tip_after
+from bitnexus.consensus.block import Block, Sealer, encode_transaction, tip_after
 from bitnexus.consensus.membership.members import dump_genesis, genesis_block
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.config import GENESIS_FILE, IDENTITY_FILE, load_config
@@ -33,11 +32,6 @@ from bitnexus.node.keys.identity import load_identity
 from bitnexus.node.protocol.input.identifiers import id_to_bytes
 from bitnexus.node.protocol.input.operations import lock_operation, open_operation
 from bitnexus.node.recovery.bootstrap import open_chain
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from bitnexus.consensus.block import Block
 
 VARIANTS: Final = ("quiet", "busy", "backdated")
 """A quiet ledger has one operation per block, and a busy ledger has 100. A backdated ledger was

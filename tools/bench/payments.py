@@ -1,11 +1,10 @@
 """Runs the payment mix on `payments.sql` through psycopg, with a connection per task or worker."""
 
-from __future__ import annotations
-
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Generic, LiteralString, TypeVar
+from typing import Final, LiteralString
 
 import psycopg
 from psycopg.types.json import Jsonb
@@ -13,12 +12,8 @@ from psycopg.types.json import Jsonb
 from bitnexus.cluster.bench import bank, payments
 from bitnexus.cluster.bench.figures import BenchError
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
 _SCHEMA: Final = Path(__file__).with_suffix(".sql")
 OPTIONS: Final = "-c search_path=payments"
-_Result = TypeVar("_Result")
 
 
 async def create(dsn: str) -> None:
@@ -53,29 +48,29 @@ def fill_dormant(dsn: str) -> None:
         connection.execute("VACUUM ANALYZE accounts, transfers, entries")
 
 
-class SqlPayments(Generic[_Result]):
+class SqlPayments[Result]:
     """`payments.Payments` through a function that executes a statement with its values."""
 
-    def __init__(self, call: Callable[..., _Result]) -> None:
+    def __init__(self, call: Callable[..., Result]) -> None:
         self._call = call
 
     def post(
         self, order: payments.Order, cents: dict[int, int], hold_s: int | None = None
-    ) -> _Result:
+    ) -> Result:
         lines = list(cents), list(cents.values())
         sql = "SELECT post(%s, %s::int[], %s::bigint[], %s::int, %s, %s)"
         return self._call(sql, order.id, *lines, hold_s, order.id, Jsonb(order.metadata))
 
-    def capture(self, order: payments.Order, cents: int) -> _Result:
+    def capture(self, order: payments.Order, cents: int) -> Result:
         sql = "SELECT follow_up(%s, %s, %s, true)"
         return self._call(sql, f"{order.id}:capture", order.id, cents)
 
-    def capture_with_fee(self, order: payments.Order) -> _Result:
+    def capture_with_fee(self, order: payments.Order) -> Result:
         sql = "SELECT capture_with_fee(%s, %s, %s, %s::int[], %s)"
         accounts = [order.merchant, order.fee_account]
         return self._call(sql, f"{order.id}:capture", order.id, order.cents, accounts, order.fee)
 
-    def refund(self, order: payments.Order, cents: int) -> _Result:
+    def refund(self, order: payments.Order, cents: int) -> Result:
         sql = "SELECT follow_up(%s, %s, %s, false)"
         return self._call(sql, f"{order.id}:refund", order.id, cents)
 

@@ -3,8 +3,6 @@
 The primary waits for `ANY 1` of its standbys, so an acknowledged write is on two of three disks.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -6,14 +6,13 @@ first. For the payment workloads, a baseline release instead runs alongside this
 two clusters alternate in short turns.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import httpx
 import msgspec
@@ -21,7 +20,7 @@ import psycopg
 
 from bitnexus.cluster.bench.figures import BenchError, Result, Workload
 from bitnexus.cluster.bench.loads import LOADS
-from bitnexus.cluster.bench.plan import LEDGER, Recorder, merge
+from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder, merge
 from bitnexus.cluster.bench.run import measure as measure_ledger
 from bitnexus.cluster.bench.run import result_of, try_part
 from bitnexus.cluster.bench.secure_loads import SECURE_LOADS, measure_secure_loads
@@ -29,13 +28,7 @@ from bitnexus.cluster.bench.stage import options_for, running
 from tools.bench.copy_reads import COPY_LOADS, measure_copy_reads
 from tools.bench.double_entry import DoubleEntry
 from tools.bench.etcd import Etcd
-from tools.bench.store import measure
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.cluster.bench.plan import Plan
-    from tools.bench.store import Store
+from tools.bench.store import Store, measure
 
 PEERS: Final[tuple[type[Store], ...]] = (Etcd, DoubleEntry)
 BASELINE: Final = "baseline release"

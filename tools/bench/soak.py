@@ -1,7 +1,5 @@
 """Checks that a cluster stays stable under a long, steady load of payments and reports."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import base64
@@ -14,12 +12,13 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import replace
 from datetime import UTC, date, datetime
 from itertools import count, cycle
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import uvloop
 
@@ -44,9 +43,6 @@ from bitnexus.node.proofs.policy import Policy
 from bitnexus.node.recovery import repository
 from tools.bench.careless import CarelessClient
 from tools.bench.soak_verdict import find_growth
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
 
 JUDGED_MINUTES: Final = 60
 _PAYERS: Final = 32

@@ -3,13 +3,9 @@
 The last third of a run is compared with the second third, in which all bounded caches are full.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Mapping, Sequence
 from statistics import median
-from typing import TYPE_CHECKING, Final, NamedTuple
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+from typing import Final, NamedTuple
 
 
 class _Limit(NamedTuple):

@@ -1,25 +1,20 @@
 """The interface that each benchmarked peer implements, and the code that measures any peer."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 from statistics import median
-from typing import TYPE_CHECKING, ClassVar, Final, Protocol, Self
+from typing import ClassVar, Final, Protocol, Self
 
 from bitnexus.cluster.bench.figures import BenchError, Measure, Subject, Workload
+from bitnexus.cluster.bench.plan import Plan, Trial
 from bitnexus.cluster.bench.processes import cpu_s, with_children
 from bitnexus.cluster.bench.secure_loads import MIXES
 from bitnexus.cluster.bench.stage import BATCH, transaction
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
-    from pathlib import Path
-
-    from bitnexus.cluster.bench.plan import Plan, Trial
-    from bitnexus.cluster.bench.timings import Timings
+from bitnexus.cluster.bench.timings import Timings
 
 HOST: Final = "127.0.0.1"
 CONTENT: Final = json.dumps(transaction())

@@ -6,8 +6,6 @@ first node has one token, and as many blocks with plain records. The exit code i
 exceeded.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random
@@ -16,11 +14,12 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from http import HTTPStatus
 from itertools import cycle, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from uuid import uuid4
 
 import httpx
@@ -39,9 +38,6 @@ from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.token_types import NewToken, digest_of
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.chain.store import ChainStore
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 MAX_CPU_RATIO: Final = 1.03
 MAX_START_DELAY_S: Final = 10.0

@@ -1,20 +1,15 @@
 """Reads the accounts that an import of transfers names, and checks that its rows fit them."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from collections.abc import AsyncIterator, Iterable
+from typing import Final
 
 from bitnexus.cluster.bookkeeping.imports.lookups import decline_of, in_batches
+from bitnexus.cluster.bookkeeping.imports.transfers import Row
 from bitnexus.consensus.accounts.amounts import canonical_amount, to_units
 from bitnexus.consensus.currencies import DECIMALS
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable
-
-    from bitnexus.cluster.bookkeeping.imports.transfers import Row
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Account
-    from bitnexus.node.protocol.input.operation_lists import OperationList
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.account_types import Account
+from bitnexus.node.protocol.input.operation_lists import OperationList
 
 NO_CURRENCY: Final = "UNKNOWN"
 """Stands in for a row's currency until the accounts are read."""

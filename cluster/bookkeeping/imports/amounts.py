@@ -4,19 +4,15 @@ The decimal mark is clear in `1.250,50` but ambiguous in `1.250`. For an ambiguo
 caller supplies the mark from an option or from the other cells of the column.
 """
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, QuestionError
+from bitnexus.cluster.bookkeeping.imports.options import DecimalMark
 from bitnexus.cluster.bookkeeping.imports.rows import NumberCell, ShiftJisCell
 from bitnexus.consensus.currencies import DECIMALS
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.bookkeeping.imports.options import DecimalMark
 
 _SYMBOLS: Final = {
     "€": "EUR",

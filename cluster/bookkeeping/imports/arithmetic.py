@@ -1,22 +1,17 @@
 """Recognizes columns of amounts by the arithmetic between them, whatever their names are."""
 
-from __future__ import annotations
-
+from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from itertools import pairwise, permutations
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.bookkeeping.imports.amounts import magnitude, split_amount
 from bitnexus.cluster.bookkeeping.imports.balances import rounded
 from bitnexus.cluster.bookkeeping.imports.errors import CellError
+from bitnexus.cluster.bookkeeping.imports.options import DecimalMark
 from bitnexus.node.protocol.amounts import EXACT
 
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from bitnexus.cluster.bookkeeping.imports.options import DecimalMark
-
-    Numbers = Sequence[Decimal | None]
+type Numbers = Sequence[Decimal | None]
 
 MAX_COMPARED_COLUMNS: Final = 12
 """Columns are compared in pairs and triples, so only this many take part."""

@@ -4,8 +4,6 @@
 evidence, because a payer can write them too. They never change how a row is read.
 """
 
-from __future__ import annotations
-
 import re
 from enum import IntEnum
 from itertools import accumulate

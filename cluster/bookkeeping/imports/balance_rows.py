@@ -5,12 +5,11 @@ kind causes a question. A new account's first deposit and a payout that empties 
 satisfy the equation, with a balance of zero, so they cause a question only by their labels.
 """
 
-from __future__ import annotations
-
 from collections import deque
+from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from itertools import combinations, permutations, product
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bitnexus.cluster.bookkeeping.imports.balance_labels import (
     Label,
@@ -18,14 +17,9 @@ from bitnexus.cluster.bookkeeping.imports.balance_labels import (
     mentions_balance,
     names_payment,
 )
-from bitnexus.cluster.bookkeeping.imports.balances import exact_sum, rounded
+from bitnexus.cluster.bookkeeping.imports.balances import Period, exact_sum, rounded
 from bitnexus.cluster.bookkeeping.imports.errors import RowFinding
 from bitnexus.node.protocol.amounts import EXACT
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from bitnexus.cluster.bookkeeping.imports.balances import Period
 
 MIN_SUMMED_ROWS: Final = 3
 """The fewest rows that a total can sum. With fewer, a match is often chance, as in 10, 20, 30."""

@@ -1,17 +1,13 @@
 """Checks the balance column of a table against its amounts, separately for each account."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
+from collections.abc import Hashable, Iterable, Mapping
 from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import reduce
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bitnexus.node.protocol.amounts import EXACT
-
-if TYPE_CHECKING:
-    from collections.abc import Hashable, Iterable, Mapping
 
 _DECIMALS: Final = 8
 """Balances are compared at this precision, because a workbook computes them in floating point."""

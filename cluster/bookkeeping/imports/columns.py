@@ -4,12 +4,11 @@ If an unassigned column appears to contain the amount, the sign, the currency or
 importer stops and names the option to pass. `review` then examines the remaining columns.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
+from collections.abc import Callable, Sequence
 from itertools import combinations, product
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.bookkeeping.imports import arithmetic
 from bitnexus.cluster.bookkeeping.imports.amounts import currency_code, split_amount
@@ -17,6 +16,7 @@ from bitnexus.cluster.bookkeeping.imports.currencies import FOREIGN_AMOUNT, Curr
 from bitnexus.cluster.bookkeeping.imports.dates import SPACED_DATE, split_date
 from bitnexus.cluster.bookkeeping.imports.errors import QuestionError, TableError
 from bitnexus.cluster.bookkeeping.imports.header import (
+    Header,
     is_money,
     is_serial_number,
     split_unit,
@@ -32,13 +32,12 @@ from bitnexus.cluster.bookkeeping.imports.names import (
     fold,
     sign_word,
 )
-from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, NO_COLUMN, TransferOptions
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.cluster.bookkeeping.imports.header import Header
-    from bitnexus.cluster.bookkeeping.imports.options import FileOptions
+from bitnexus.cluster.bookkeeping.imports.options import (
+    CONSTANT,
+    NO_COLUMN,
+    FileOptions,
+    TransferOptions,
+)
 
 AMOUNT_ROLES: Final = ("amount", "debit", "credit")
 _CONSTANT_ROLES: Final = frozenset({"user", "kind", "amount", "currency", "memo", "reference"})

@@ -1,21 +1,21 @@
 """Reads the rows of a CSV or TSV file and detects its delimiter."""
 
-from __future__ import annotations
-
 import csv
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.header import HEADER_SEARCH_ROWS, find_header
-from bitnexus.cluster.bookkeeping.imports.rows import DELIMITERS, MAX_COLUMNS, ShiftJisCell
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-
-    from bitnexus.cluster.bookkeeping.imports.options import FileOptions
-    from bitnexus.cluster.bookkeeping.imports.rows import Row, RowSource
+from bitnexus.cluster.bookkeeping.imports.options import FileOptions
+from bitnexus.cluster.bookkeeping.imports.rows import (
+    DELIMITERS,
+    MAX_COLUMNS,
+    Row,
+    RowSource,
+    ShiftJisCell,
+)
 
 MAX_ROW_CHARACTERS: Final = 128 * 1024
 """Twice the size of the largest transaction."""

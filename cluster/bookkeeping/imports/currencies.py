@@ -4,13 +4,13 @@ Such a currency never changes how a row is read, so the row's id stays the same.
 the currency that is booked, unless it belongs to the original amount of a converted payment.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from decimal import Decimal
 from itertools import pairwise, product
 from string import digits
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bitnexus.cluster.bookkeeping.imports.amounts import SHARED_SYMBOLS, currency_code, split_amount
 from bitnexus.cluster.bookkeeping.imports.arithmetic import number
@@ -19,10 +19,6 @@ from bitnexus.cluster.bookkeeping.imports.header import split_unit, typed_name, 
 from bitnexus.cluster.bookkeeping.imports.names import CREDIT_WORDS, DEBIT_WORDS, USUAL_NAMES, fold
 from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell
 from bitnexus.consensus.currencies import DECIMALS
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
-    from decimal import Decimal
 
 FOREIGN_AMOUNT: Final = re.compile(r"(foreign|original|local|fremd|ursprung).*(amount|betrag)")
 _CURRENCY_WORD: Final = re.compile(

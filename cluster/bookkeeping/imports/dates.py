@@ -1,18 +1,14 @@
 """Parses the date column of a table, using the same day, month and year order for every cell."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
+from collections.abc import Mapping
 from datetime import date
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, QuestionError
 from bitnexus.cluster.bookkeeping.imports.names import fold
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 _POSITIONS: Final = {"day-first": (2, 1, 0), "month-first": (2, 0, 1), "year-first": (0, 1, 2)}
 """The positions of the year, the month and the day among the three numbers of a date."""

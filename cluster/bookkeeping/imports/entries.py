@@ -4,20 +4,21 @@ This module also accepts the output of the ledger's commands: exports, blocks, h
 batches. It uses the HTTP API's decoder, so it rejects exactly the input that a node would reject.
 """
 
-from __future__ import annotations
-
 import os
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, Generic, NamedTuple, TypeVar
+from typing import Any, BinaryIO, Final, NamedTuple
 from uuid import UUID
 
 import msgspec
 
+from bitnexus.cluster.bookkeeping.imports.json_texts import Text
 from bitnexus.consensus.block import decode_transaction
 from bitnexus.consensus.decisions import ACCEPTED
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.consensus.transaction import is_reserved
 from bitnexus.node.api.decoding.transaction_decoder import (
+    SubmitBody,
     count_quotes,
     read_plain_singles,
     read_submission,
@@ -26,17 +27,10 @@ from bitnexus.node.api.messages.problems import ProblemError
 from bitnexus.node.protocol.input.references import id_of_reference
 from bitnexus.node.protocol.shapes import NewTransaction
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-
-    from bitnexus.cluster.bookkeeping.imports.json_texts import Text
-    from bitnexus.node.api.decoding.transaction_decoder import SubmitBody
-
 BATCH_TRANSACTIONS: Final = 1_000
 BATCH_BYTES: Final = 4 << 20
 """The maximum size of a batch, well below a node's request size limit."""
 
-_Item = TypeVar("_Item")
 _ID: Final = slice(3, 19)
 """The position of the id in an encoded transaction, after two MessagePack headers."""
 _NULL: Final = msgspec.Raw(b"null")
@@ -144,26 +138,26 @@ def read_entries(texts: Iterable[Text], id_from: str | None) -> Iterator[list[Im
         yield from _read_each(part, id_from)
 
 
-class Spool(Generic[_Item]):
+class Spool[Item]:
     """Groups of validated items in a scratch file, so that a file is parsed only once."""
 
-    def __init__(self, scratch: BinaryIO, group: type[list[_Item]]) -> None:
+    def __init__(self, scratch: BinaryIO, group: type[list[Item]]) -> None:
         self._scratch = scratch
         self._decoder = msgspec.msgpack.Decoder(group)
         self._parts: list[tuple[int, int]] = []
 
-    def add(self, items: list[_Item]) -> None:
+    def add(self, items: list[Item]) -> None:
         """Append a group."""
         start = self._scratch.seek(0, os.SEEK_END)
         self._parts.append((start, self._scratch.write(msgspec.msgpack.encode(items))))
 
-    def __iter__(self) -> Iterator[list[_Item]]:
+    def __iter__(self) -> Iterator[list[Item]]:
         return self._groups(self._parts)
 
-    def __reversed__(self) -> Iterator[list[_Item]]:
+    def __reversed__(self) -> Iterator[list[Item]]:
         return self._groups(reversed(self._parts))
 
-    def _groups(self, parts: Iterable[tuple[int, int]]) -> Iterator[list[_Item]]:
+    def _groups(self, parts: Iterable[tuple[int, int]]) -> Iterator[list[Item]]:
         for start, size in parts:
             self._scratch.seek(start)
             yield self._decoder.decode(self._scratch.read(size))

@@ -5,29 +5,28 @@ first tags. A file that starts with `{` or `[`, or has a JSON file name, is JSON
 CSV or TSV.
 """
 
-from __future__ import annotations
-
 import re
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import BinaryIO, Final
 
 import msgspec
 
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
-from bitnexus.cluster.bookkeeping.imports.json_texts import are_lines, split_lines, split_values
-from bitnexus.cluster.bookkeeping.imports.options import BackslashUndoOptions
+from bitnexus.cluster.bookkeeping.imports.json_texts import (
+    Text,
+    are_lines,
+    split_lines,
+    split_values,
+)
+from bitnexus.cluster.bookkeeping.imports.options import BackslashUndoOptions, FileOptions
 from bitnexus.cluster.bookkeeping.imports.rows import XLS_SIGNATURE, ZIP_SIGNATURE
+from bitnexus.cluster.bookkeeping.imports.tables import Table
 from bitnexus.node.system.files.text import utf8_chunks
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from typing import BinaryIO
-
-    from bitnexus.cluster.bookkeeping.imports.json_texts import Text
-    from bitnexus.cluster.bookkeeping.imports.options import FileOptions
-    from bitnexus.cluster.bookkeeping.imports.tables import Table
+lazy from bitnexus.cluster.bookkeeping.imports import csv_rows, tables, workbooks
+lazy from bitnexus.cluster.bookkeeping.imports.statements import table
 
 _JSON_NAMES: Final = (".json", ".jsonl", ".ndjson")
 _HEAD_BYTES: Final = 8 << 10
@@ -58,8 +57,6 @@ def open_file(
     stream.seek(0)
     start = stream.read(_HEAD_BYTES)
     if statement_format := _statement_format(start):
-        from bitnexus.cluster.bookkeeping.imports.statements import table  # noqa: PLC0415 - not for JSON
-
         return table.open_statement(stream, statement_format, options)
     if options.bank_account is not None:
         raise TableError("--bank-account applies only to CAMT.053, MT940 and OFX files")
@@ -116,8 +113,6 @@ def _open_table(
     stream: BinaryIO, chunks: Callable[[], Iterator[bytes]] | None, options: FileOptions
 ) -> Table:
     """Open CSV text, or a workbook if `chunks` is None."""
-    from bitnexus.cluster.bookkeeping.imports import csv_rows, tables, workbooks  # noqa: PLC0415 - not for JSON
-
     if chunks is None:
         return tables.Table(workbooks.sheet_rows(stream, options.sheet), options)
     rows = csv_rows.csv_rows(chunks, options)

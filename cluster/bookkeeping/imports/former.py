@@ -4,25 +4,18 @@ A row's id depends on its date and amount. Version 0.3 chose both without asking
 question can change the ids of rows that are already recorded.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, BinaryIO
+from typing import BinaryIO
 from uuid import UUID
 
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
-from bitnexus.cluster.bookkeeping.imports.matching import Match
+from bitnexus.cluster.bookkeeping.imports.matching import Match, Matches
+from bitnexus.cluster.bookkeeping.imports.restated import Restated
 from bitnexus.cluster.bookkeeping.imports.staging import Staging
-from bitnexus.cluster.bookkeeping.imports.tables import Record
+from bitnexus.cluster.bookkeeping.imports.tables import Record, Table
 from bitnexus.cluster.bookkeeping.imports.transfers import Row, latest_attempts, staged_record
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from bitnexus.cluster.bookkeeping.imports.matching import Matches
-    from bitnexus.cluster.bookkeeping.imports.restated import Restated
-    from bitnexus.cluster.bookkeeping.imports.tables import Table
-    from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.client.ledger import LedgerClient
 
 
 async def match_former_readings(

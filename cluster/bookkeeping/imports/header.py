@@ -1,22 +1,17 @@
 """Finds a table's header row below any titles and blank rows, or detects that there is none."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 from unicodedata import normalize
 
 from bitnexus.cluster.bookkeeping.imports.amounts import SHARED_SYMBOLS, currency_code, split_amount
 from bitnexus.cluster.bookkeeping.imports.dates import split_date
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.names import USUAL_NAMES, fold
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.cluster.bookkeeping.imports.options import FileOptions
-    from bitnexus.cluster.bookkeeping.imports.rows import Row
+from bitnexus.cluster.bookkeeping.imports.options import FileOptions
+from bitnexus.cluster.bookkeeping.imports.rows import Row
 
 HEADER_SEARCH_ROWS: Final = 100
 _ROLE_OF: Final = {name: role for role, names in USUAL_NAMES.items() for name in names}

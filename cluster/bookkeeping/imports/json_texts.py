@@ -3,18 +3,14 @@
 The values are not re-encoded, so every number keeps its digits.
 """
 
-from __future__ import annotations
-
 import json
 import re
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterator
+from typing import Final
 
 from bitnexus.node.protocol.batch_limits import MAX_BODY_BYTES
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-Text = tuple[int, bytes | str]
+type Text = tuple[int, bytes | str]
 """A line number, counted from 1, and either the JSON as bytes or an error message as str."""
 
 _BOM: Final = b"\xef\xbb\xbf"

@@ -4,34 +4,29 @@ A row always has its derived keys too, and both kinds of id are looked up with a
 option. Adding or omitting the option therefore never records a row twice.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterable
 from itertools import accumulate
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, TableError
+from bitnexus.cluster.bookkeeping.imports.lookups import Rights
 from bitnexus.cluster.bookkeeping.imports.series import series_key
+from bitnexus.cluster.bookkeeping.imports.tables import Record, Table
 from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue, Payment
 from bitnexus.cluster.bookkeeping.imports.transfers import (
+    Attempt,
+    Row,
     latest_attempts,
     mark_of,
     merge_attempt,
     read_attempts,
 )
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.account_types import Transfer
 from bitnexus.node.protocol.input.identifiers import IdSource, id_to_bytes
 from bitnexus.node.protocol.input.references import id_of_reference, is_uuid8
 from bitnexus.node.protocol.input.uuid7 import uuid_text
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.cluster.bookkeeping.imports.lookups import Rights
-    from bitnexus.cluster.bookkeeping.imports.tables import Record, Table
-    from bitnexus.cluster.bookkeeping.imports.transfers import Attempt, Row
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Transfer
 
 
 class IdColumn:

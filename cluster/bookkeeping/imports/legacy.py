@@ -5,34 +5,27 @@ a cell, including its bugs. Do not fix them. The options of the earlier import a
 plausible combination is tried. Only receipts are looked up, which any token may do.
 """
 
-from __future__ import annotations
-
 import io
 import re
 from calendar import monthrange
 from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property, partial
 from itertools import islice, product
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
-from bitnexus.cluster.bookkeeping.imports.entries import Fault, read_entries
+from bitnexus.cluster.bookkeeping.imports.entries import Fault, ImportEntry, read_entries
 from bitnexus.cluster.bookkeeping.imports.errors import CellError
 from bitnexus.cluster.bookkeeping.imports.header import HEADER_SEARCH_ROWS, used_width
 from bitnexus.cluster.bookkeeping.imports.lookups import committed
-from bitnexus.cluster.bookkeeping.imports.rows import DELIMITERS
+from bitnexus.cluster.bookkeeping.imports.rows import DELIMITERS, Row, RowSource
 from bitnexus.cluster.bookkeeping.imports.series import Series
+from bitnexus.cluster.bookkeeping.imports.tables import Table
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.input.references import id_of_reference
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-
-    from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry
-    from bitnexus.cluster.bookkeeping.imports.rows import Row, RowSource
-    from bitnexus.cluster.bookkeeping.imports.tables import Table
-    from bitnexus.node.client.ledger import LedgerClient
 
 _AMOUNT: Final = re.compile(r"([+-]?)([0-9][0-9.,]*|[.,][0-9]+)(-?)")
 _GROUPED: Final = re.compile(r"[1-9][0-9]{0,2}([.,][0-9]{2,3})*[.,][0-9]{3}")

@@ -5,31 +5,23 @@ also compared by value. That finds rows that were recorded under other ids, and 
 recorded transaction accounts for at most one row.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from bitnexus.cluster.bookkeeping.imports.dates import split_date
-from bitnexus.cluster.bookkeeping.imports.entries import batches
+from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry, batches
 from bitnexus.cluster.bookkeeping.imports.legacy import LegacyTable, reference_ids, unsplit_rows
 from bitnexus.cluster.bookkeeping.imports.lookups import committed, scan_histories
-from bitnexus.cluster.bookkeeping.imports.staging import normalized, number_text
-from bitnexus.cluster.bookkeeping.imports.tables import ROLE_KEYS, SOURCE_KEY
+from bitnexus.cluster.bookkeeping.imports.staging import StagedRow, Staging, normalized, number_text
+from bitnexus.cluster.bookkeeping.imports.tables import ROLE_KEYS, SOURCE_KEY, Table
 from bitnexus.node.client.errors import BatchError, ConflictError
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.amounts import amount_of
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
-
-    from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry
-    from bitnexus.cluster.bookkeeping.imports.staging import StagedRow, Staging
-    from bitnexus.cluster.bookkeeping.imports.tables import Table
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.shapes import HistoryItem, NewTransaction
+from bitnexus.node.protocol.shapes import HistoryItem, NewTransaction
 
 _SHARED_COLUMNS: Final = 2
 """Undated rows with different columns are compared if they share at least this many values."""

@@ -4,10 +4,8 @@ Money in is positive and money out is negative. The decimal mark and the sign co
 determined from all rows before any row is read.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterable
 from decimal import Decimal
-from typing import TYPE_CHECKING
 
 from bitnexus.cluster.bookkeeping.imports.amounts import (
     SHARED_SYMBOLS,
@@ -17,20 +15,19 @@ from bitnexus.cluster.bookkeeping.imports.amounts import (
     split_amount,
 )
 from bitnexus.cluster.bookkeeping.imports.arithmetic import number
-from bitnexus.cluster.bookkeeping.imports.columns import AMOUNT_ROLES
+from bitnexus.cluster.bookkeeping.imports.columns import AMOUNT_ROLES, Columns
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, QuestionError, TableError
 from bitnexus.cluster.bookkeeping.imports.header import is_money
 from bitnexus.cluster.bookkeeping.imports.names import CREDIT_WORDS, DEBIT_WORDS, sign_word
-from bitnexus.cluster.bookkeeping.imports.options import EMPTY_CELL, NO_COLUMN
+from bitnexus.cluster.bookkeeping.imports.options import (
+    EMPTY_CELL,
+    NO_COLUMN,
+    DecimalMark,
+    FileOptions,
+)
 from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell, NumberCell
 from bitnexus.consensus.currencies import DECIMALS
 from bitnexus.node.protocol.amounts import EXACT, Amount
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.cluster.bookkeeping.imports.columns import Columns
-    from bitnexus.cluster.bookkeeping.imports.options import DecimalMark, FileOptions
 
 
 class MoneyColumns:

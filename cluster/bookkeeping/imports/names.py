@@ -1,7 +1,5 @@
 """The usual names of columns, and the words that banks use for signs, statuses and summary rows."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Final

@@ -6,11 +6,9 @@ amount = "Betrag"
 decimal = "comma"
 """
 
-from __future__ import annotations
-
 import codecs
 from pathlib import Path
-from typing import Annotated, ClassVar, Final, Literal, TypeVar
+from typing import Annotated, ClassVar, Final, Literal
 
 import msgspec
 
@@ -24,8 +22,8 @@ NO_COLUMN: Final = "none"
 EMPTY_CELL: Final = "empty"
 """The value in `--debit-values` that matches an empty cell."""
 
-DecimalMark = Literal["comma", "point"]
-Dates = Literal["day-first", "month-first", "year-first", "as-written"]
+type DecimalMark = Literal["comma", "point"]
+type Dates = Literal["day-first", "month-first", "year-first", "as-written"]
 
 
 class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -126,10 +124,9 @@ class BackslashUndoOptions(UndoOptions, frozen=True, kw_only=True):
     reads_yen: ClassVar[bool] = False
 
 
-_Options = TypeVar("_Options", bound=FileOptions)
-
-
-def file_options(flags: dict[str, object], mapping: Path | None, shape: type[_Options]) -> _Options:
+def file_options[Options: FileOptions](
+    flags: dict[str, object], mapping: Path | None, shape: type[Options]
+) -> Options:
     """Merge command-line flags over the settings of a mapping file. Raises ConfigError."""
     saved = shape() if mapping is None else _convert(read_toml(mapping), mapping, shape)
     keys = dict(zip(shape.__struct_fields__, shape.__struct_encode_fields__, strict=True))
@@ -147,7 +144,9 @@ def file_options(flags: dict[str, object], mapping: Path | None, shape: type[_Op
     return _convert(msgspec.to_builtins(saved) | given, mapping, shape)
 
 
-def _convert(given: dict[str, object], mapping: Path | None, shape: type[_Options]) -> _Options:
+def _convert[Options: FileOptions](
+    given: dict[str, object], mapping: Path | None, shape: type[Options]
+) -> Options:
     try:
         return msgspec.convert(given, shape)
     except msgspec.ValidationError as error:

@@ -1,17 +1,13 @@
 """Summarizes the transactions that an import would record."""
 
-from __future__ import annotations
-
 from collections import deque
 from decimal import Decimal
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from bitnexus.node.protocol.amounts import EXACT, amount_of
-
-if TYPE_CHECKING:
-    from bitnexus.node.protocol.shapes import NewTransaction
+from bitnexus.node.protocol.shapes import NewTransaction
 
 _SHOWN_AT_EACH_END: Final = 3
 

@@ -4,25 +4,19 @@ An opening balance stands for all rows before its date. A statement that has suc
 replaces it: one transfer records the earlier opening balance, and another cancels the later one.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from bitnexus.cluster.bookkeeping.imports.balances import exact_sum, rounded
+from bitnexus.cluster.bookkeeping.imports.balances import Period, exact_sum, rounded
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.lookups import PAGE_SIZE
 from bitnexus.cluster.bookkeeping.imports.transfers import MOVED_MEMO, OPENING_MEMO, Row, mark_of
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.account_types import StatementRow
 from bitnexus.node.protocol.amounts import EXACT
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from bitnexus.cluster.bookkeeping.imports.balances import Period
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import StatementRow
 
 _ZERO: Final = Decimal(0)
 

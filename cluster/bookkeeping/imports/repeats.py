@@ -1,14 +1,10 @@
 """Finds the ids that occur more than once in a file, with 24 bytes of memory for each id."""
 
-from __future__ import annotations
-
 from array import array
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable, Iterator
+from typing import Final
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry
+from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry
 
 _BUCKETS: Final = 256
 

@@ -4,24 +4,22 @@ A row's key depends on its currency only if the file or the option states that c
 is required for a new account and optional afterwards, so a row can be recorded under either key.
 """
 
-from __future__ import annotations
-
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from decimal import Decimal
 from functools import cached_property
-from typing import TYPE_CHECKING, BinaryIO
+from typing import BinaryIO
 
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.staging import Staging
-from bitnexus.cluster.bookkeeping.imports.tables import Record
-from bitnexus.cluster.bookkeeping.imports.transfers import Row, latest_attempts, staged_record
-
-if TYPE_CHECKING:
-    from collections.abc import Container, Iterable, Iterator
-
-    from bitnexus.cluster.bookkeeping.imports.tables import Table
-    from bitnexus.cluster.bookkeeping.imports.transfers import Attempt
-    from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.cluster.bookkeeping.imports.tables import Record, Table
+from bitnexus.cluster.bookkeeping.imports.transfers import (
+    Attempt,
+    Row,
+    latest_attempts,
+    staged_record,
+)
+from bitnexus.node.client.ledger import LedgerClient
 
 
 class Restated:

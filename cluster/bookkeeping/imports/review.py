@@ -4,22 +4,23 @@ Each finding is resolved by the running balance or becomes a question. The rules
 the data. A known word can settle a question, but an unknown word never does.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
+from collections.abc import Callable, Sequence
+from decimal import Decimal
 from itertools import pairwise, permutations, product
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.bookkeeping.imports import arithmetic
 from bitnexus.cluster.bookkeeping.imports.amounts import currency_code, split_amount
+from bitnexus.cluster.bookkeeping.imports.arithmetic import Numbers
 from bitnexus.cluster.bookkeeping.imports.balance_rows import MIN_SUMMED_ROWS
 from bitnexus.cluster.bookkeeping.imports.balances import BalanceCheck, exact_sum, rounded
-from bitnexus.cluster.bookkeeping.imports.columns import AMOUNT_ROLES
+from bitnexus.cluster.bookkeeping.imports.columns import AMOUNT_ROLES, Columns
 from bitnexus.cluster.bookkeeping.imports.dates import DateColumn, split_date
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, QuestionError
 from bitnexus.cluster.bookkeeping.imports.header import is_money, is_serial_number, split_unit
-from bitnexus.cluster.bookkeeping.imports.money import fee_sign
+from bitnexus.cluster.bookkeeping.imports.money import MoneyColumns, fee_sign
 from bitnexus.cluster.bookkeeping.imports.names import (
     CREDIT_WORDS,
     DEBIT_WORDS,
@@ -32,22 +33,11 @@ from bitnexus.cluster.bookkeeping.imports.names import (
     sign_word,
     summary_labels,
 )
-from bitnexus.cluster.bookkeeping.imports.options import EMPTY_CELL, NO_COLUMN
-from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell, HiddenRow, NumberCell
+from bitnexus.cluster.bookkeeping.imports.options import EMPTY_CELL, NO_COLUMN, FileOptions
+from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell, HiddenRow, NumberCell, Row
 from bitnexus.cluster.bookkeeping.imports.selection import HIDDEN, RowFilter
 from bitnexus.consensus.currencies import DECIMALS
-from bitnexus.node.protocol.amounts import EXACT
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from decimal import Decimal
-
-    from bitnexus.cluster.bookkeeping.imports.arithmetic import Numbers
-    from bitnexus.cluster.bookkeeping.imports.columns import Columns
-    from bitnexus.cluster.bookkeeping.imports.money import MoneyColumns
-    from bitnexus.cluster.bookkeeping.imports.options import FileOptions
-    from bitnexus.cluster.bookkeeping.imports.rows import Row
-    from bitnexus.node.protocol.amounts import Amount
+from bitnexus.node.protocol.amounts import EXACT, Amount
 
 _HEAD_ROWS: Final = 1_000
 _FEW_VALUES: Final = 20

@@ -3,29 +3,24 @@
 `review` examines a sample of the rows. These checks need all rows, so they run in the second pass.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from decimal import Decimal
+from typing import Final
 
 from bitnexus.cluster.bookkeeping.imports.amounts import SHARED_SYMBOLS, split_amount
 from bitnexus.cluster.bookkeeping.imports.arithmetic import number
 from bitnexus.cluster.bookkeeping.imports.balance_labels import Label, mentions_balance, rate_label
 from bitnexus.cluster.bookkeeping.imports.balance_rows import AmountRow, BalanceRows
+from bitnexus.cluster.bookkeeping.imports.balances import Period
+from bitnexus.cluster.bookkeeping.imports.columns import Columns
 from bitnexus.cluster.bookkeeping.imports.currencies import StatedCurrency, title_currency
 from bitnexus.cluster.bookkeeping.imports.dates import split_date
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, RowFinding, TableError
 from bitnexus.cluster.bookkeeping.imports.header import is_money, split_unit
+from bitnexus.cluster.bookkeeping.imports.money import MoneyColumns
 from bitnexus.cluster.bookkeeping.imports.rows import NumberCell
 from bitnexus.consensus.currencies import DECIMALS
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from decimal import Decimal
-
-    from bitnexus.cluster.bookkeeping.imports.balances import Period
-    from bitnexus.cluster.bookkeeping.imports.columns import Columns
-    from bitnexus.cluster.bookkeeping.imports.money import MoneyColumns
 
 _MAX_EXCHANGES: Final = 20
 

@@ -6,9 +6,9 @@ Every cell is text. Subclasses of `str` keep the type of a workbook cell, or the
 from collections.abc import Callable, Iterator
 from typing import Final
 
-Row = tuple[int, list[str]]
+type Row = tuple[int, list[str]]
 """The row number that a spreadsheet shows, and the cells of the row."""
-RowSource = Callable[[], Iterator[Row]]
+type RowSource = Callable[[], Iterator[Row]]
 """Returns a new iterator over all rows of a table."""
 
 DELIMITERS: Final = ";\t,|"

@@ -1,12 +1,11 @@
 """Selects the rows of one account and one currency, and detects a table that needs a selection."""
 
-from __future__ import annotations
-
 import shlex
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable
+from typing import Final
 
 from bitnexus.cluster.bookkeeping.imports.amounts import currency_code, split_amount
-from bitnexus.cluster.bookkeeping.imports.columns import AMOUNT_ROLES
+from bitnexus.cluster.bookkeeping.imports.columns import AMOUNT_ROLES, Columns
 from bitnexus.cluster.bookkeeping.imports.errors import QuestionError, TableError
 from bitnexus.cluster.bookkeeping.imports.header import typed_name
 from bitnexus.cluster.bookkeeping.imports.names import (
@@ -15,14 +14,8 @@ from bitnexus.cluster.bookkeeping.imports.names import (
     TARGET_NAMES,
     fold,
 )
-from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell, HiddenRow
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.cluster.bookkeeping.imports.columns import Columns
-    from bitnexus.cluster.bookkeeping.imports.options import FileOptions
-    from bitnexus.cluster.bookkeeping.imports.rows import Row
+from bitnexus.cluster.bookkeeping.imports.options import FileOptions
+from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell, HiddenRow, Row
 
 HIDDEN: Final = "hidden"
 """Stands for the hidden rows of a sheet in `--skip-rows` and `--keep-rows`."""

@@ -6,18 +6,12 @@ id also depends on the whole file, which distinguishes an interrupted import fro
 starts with the same lines. `turn` counts the deliberate copies that `--again` makes.
 """
 
-from __future__ import annotations
-
 import hashlib
-from typing import TYPE_CHECKING, BinaryIO, Final
+from collections.abc import Iterator, Sequence
+from typing import BinaryIO, Final
 
-from bitnexus.cluster.bookkeeping.imports.entries import contents_without_ids, with_ids
+from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry, contents_without_ids, with_ids
 from bitnexus.node.protocol.input.references import uuid8, uuid8s
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry
 
 _KEPT_BYTES: Final = 16
 """Each stored digest is truncated to the size of an id."""

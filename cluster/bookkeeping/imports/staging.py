@@ -7,15 +7,14 @@ columns, or on the file format. An overlapping download and a re-saved file yiel
 Changing `normalized` or `_digest` changes ids, and rows that are already recorded would look new.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections import Counter
+from collections.abc import Iterable, Iterator
 from decimal import Context, Decimal
 from functools import lru_cache
 from itertools import chain
-from typing import TYPE_CHECKING, Final
+from typing import BinaryIO, Final
 from unicodedata import normalize
 
 import msgspec
@@ -32,10 +31,6 @@ from bitnexus.cluster.bookkeeping.imports.entries import (
 from bitnexus.cluster.bookkeeping.imports.errors import CellError
 from bitnexus.cluster.bookkeeping.imports.repeats import RepeatedIds
 from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-    from typing import BinaryIO
 
 KEY_PREFIX: Final = "import:"
 _SPREADSHEET_DIGITS: Final = Context(prec=15)

@@ -4,15 +4,14 @@ The table is read twice. The first pass determines the conventions of each colum
 cells in a column can disambiguate a cell. This module does not use the ledger.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import copy
 from decimal import Decimal
 from itertools import combinations, islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 import msgspec
@@ -48,12 +47,19 @@ from bitnexus.cluster.bookkeeping.imports.names import (
 from bitnexus.cluster.bookkeeping.imports.options import (
     CONSTANT,
     NO_COLUMN,
+    DecimalMark,
     FileOptions,
     UndoOptions,
 )
 from bitnexus.cluster.bookkeeping.imports.review import Evidence, Review
 from bitnexus.cluster.bookkeeping.imports.row_checks import RowChecks
-from bitnexus.cluster.bookkeeping.imports.rows import DELIMITERS, ErrorCell, HiddenRow
+from bitnexus.cluster.bookkeeping.imports.rows import (
+    DELIMITERS,
+    ErrorCell,
+    HiddenRow,
+    Row,
+    RowSource,
+)
 from bitnexus.cluster.bookkeeping.imports.selection import (
     HIDDEN,
     NOT_SELECTED,
@@ -63,12 +69,6 @@ from bitnexus.cluster.bookkeeping.imports.selection import (
 from bitnexus.cluster.bookkeeping.imports.totals import BALANCES_MATCH, ONE_BALANCE, Totals
 from bitnexus.node.protocol.amounts import EXACT, Amount
 from bitnexus.node.protocol.input.identifiers import warn_if_ambiguous
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from bitnexus.cluster.bookkeeping.imports.options import DecimalMark
-    from bitnexus.cluster.bookkeeping.imports.rows import Row, RowSource
 
 SOURCE_KEY: Final = "import_source"
 """The payload key for `--source`."""

@@ -1,7 +1,5 @@
 """The summary of an import: money in, money out, the closing balance and the balance check."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from decimal import Decimal
 from typing import Final

@@ -7,21 +7,16 @@ or if an id can belong to any account, a dry run shows which ids are unused. Any
 open gets its own request, so the result never depends on which lists were read.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from uuid import uuid4
 
 from bitnexus.cluster.bookkeeping.imports.lookups import BATCH_OPERATIONS, PAGE_SIZE, for_each
 from bitnexus.node.client.errors import BatchError, LedgerClientError, NotFoundError, RejectedError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Transfer
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.account_types import Transfer
 
 LOOKUPS_PER_PAGE: Final = 100
 """A full page of a list costs about as much as this many requests by id."""

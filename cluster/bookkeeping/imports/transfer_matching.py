@@ -1,15 +1,18 @@
 """Classifies the rows of an import of transfers as new, known, similar, declined or undone."""
 
-from __future__ import annotations
-
 from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from decimal import Decimal
 from operator import eq
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import BinaryIO, Final
 from uuid import UUID
 
 from bitnexus.cluster.bookkeeping.imports.former import match_former_readings
 from bitnexus.cluster.bookkeeping.imports.kept_ids import add_kept_attempts
 from bitnexus.cluster.bookkeeping.imports.matching import Match, Matches, doubt_undated
+from bitnexus.cluster.bookkeeping.imports.restated import Restated
+from bitnexus.cluster.bookkeeping.imports.staging import Staging
+from bitnexus.cluster.bookkeeping.imports.tables import Table
 from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue, existing_transfers
 from bitnexus.cluster.bookkeeping.imports.transfers import (
     Attempt,
@@ -19,16 +22,8 @@ from bitnexus.cluster.bookkeeping.imports.transfers import (
     merge_attempt,
 )
 from bitnexus.cluster.bookkeeping.imports.writers import is_from_other_statement
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.input.uuid7 import uuid_text
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-    from decimal import Decimal
-
-    from bitnexus.cluster.bookkeeping.imports.restated import Restated
-    from bitnexus.cluster.bookkeeping.imports.staging import Staging
-    from bitnexus.cluster.bookkeeping.imports.tables import Table
-    from bitnexus.node.client.ledger import LedgerClient
 
 DECLINED: Final = Match(None)
 

@@ -1,23 +1,18 @@
 """Records the new rows and the opening balance of an import of transfers."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from collections.abc import AsyncIterator, Iterable
+from typing import Final
 
 import msgspec
 
+from bitnexus.cluster.bookkeeping.imports.accounts import ImportAccounts
+from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
 from bitnexus.cluster.bookkeeping.imports.entries import batches
+from bitnexus.cluster.bookkeeping.imports.transfer_matching import TransferMatcher
 from bitnexus.cluster.bookkeeping.imports.transfers import STATEMENT_KEY, Attempt, Row
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable
-
-    from bitnexus.cluster.bookkeeping.imports.accounts import ImportAccounts
-    from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
-    from bitnexus.cluster.bookkeeping.imports.transfer_matching import TransferMatcher
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Transfer
-    from bitnexus.node.protocol.input.account_requests import NewTransfer
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.account_types import Transfer
+from bitnexus.node.protocol.input.account_requests import NewTransfer
 
 _BATCH_BYTES: Final = 256 << 10
 """Staged rows of this size fit into an ordered batch of 1 MiB. Signed batches are smaller."""

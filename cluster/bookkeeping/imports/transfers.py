@@ -5,24 +5,24 @@ account. A row's idempotency key contains the id that `staging` derives. A decli
 declined, so each retry of a row uses that row's next key. So does a row whose import was undone.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from datetime import date
 from decimal import Decimal
 from functools import lru_cache
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from uuid import UUID
 
 import msgspec
 
+from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry
 from bitnexus.cluster.bookkeeping.imports.lookups import PAGE_SIZE, for_each
 from bitnexus.cluster.bookkeeping.imports.matching import Match
 from bitnexus.cluster.bookkeeping.imports.series import series_key
 from bitnexus.cluster.bookkeeping.imports.staging import KEY_PREFIX, normalized
-from bitnexus.cluster.bookkeeping.imports.tables import ROLE_KEYS
+from bitnexus.cluster.bookkeeping.imports.tables import ROLE_KEYS, Record, Table
 from bitnexus.cluster.bookkeeping.imports.transfer_lookup import (
     LOOKUPS_PER_PAGE,
     Clue,
@@ -32,18 +32,12 @@ from bitnexus.cluster.bookkeeping.imports.transfer_lookup import (
 )
 from bitnexus.consensus.accounts.operations import MAX_MEMO_BYTES
 from bitnexus.consensus.block import decode_transaction
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.account_types import Statement, StatementRow, Transfer
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.protocol.input.account_requests import NewPosting, NewTransfer
 from bitnexus.node.protocol.input.operations import id_of_key
 from bitnexus.node.protocol.input.uuid7 import uuid_text
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
-
-    from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry
-    from bitnexus.cluster.bookkeeping.imports.tables import Record, Table
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Statement, StatementRow, Transfer
 
 OPENING_MEMO: Final = "Opening balance"
 """The start of the memo that marks a transfer as an opening balance."""

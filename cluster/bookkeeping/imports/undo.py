@@ -4,37 +4,31 @@ Overlapping files give a row the same id, so the id does not show which import r
 Each transfer therefore has a mark in its metadata, which is a digest of its import's rows.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from decimal import Decimal
 from functools import cached_property
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
-from bitnexus.cluster.bookkeeping.imports.balances import exact_sum, rounded
+from bitnexus.cluster.bookkeeping.imports.balances import Period, exact_sum, rounded
 from bitnexus.cluster.bookkeeping.imports.kept_ids import add_kept_attempts
 from bitnexus.cluster.bookkeeping.imports.lookups import PAGE_SIZE
+from bitnexus.cluster.bookkeeping.imports.restated import Restated
 from bitnexus.cluster.bookkeeping.imports.transfers import (
     MOVED_MEMO,
     OPENING_MEMO,
+    Row,
     latest_attempts,
     mark_of,
     merge_attempt,
 )
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.account_types import Transfer
 from bitnexus.node.protocol.amounts import EXACT
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-    from decimal import Decimal
-
-    from bitnexus.cluster.bookkeeping.imports.balances import Period
-    from bitnexus.cluster.bookkeeping.imports.restated import Restated
-    from bitnexus.cluster.bookkeeping.imports.transfers import Row
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Transfer
 
 _PASSES: Final = 3
 """How often a reversal is tried against the floors. Other reversals can provide its funds."""

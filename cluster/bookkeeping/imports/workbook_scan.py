@@ -5,24 +5,19 @@ uncalculated formula as an empty cell. It also omits number formats, which can h
 This scan runs first and provides those facts.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 import zipfile
 import zlib
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import BinaryIO, Final
 from xml.parsers import expat
 
 from bitnexus.cluster.bookkeeping.imports.amounts import format_symbol
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.rows import XLS_SIGNATURE
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from typing import BinaryIO
 
 MAX_UNPACKED_BYTES: Final = 1 << 30
 MAX_XLS_BYTES: Final = 128 << 20

@@ -1,13 +1,14 @@
 """Reads the rows of the sheets of an Excel or OpenDocument workbook."""
 
-from __future__ import annotations
-
 import shlex
 from bisect import bisect_right
+from collections.abc import Iterator
 from datetime import date, datetime, time
 from decimal import Decimal
 from itertools import chain, repeat
-from typing import TYPE_CHECKING, Final
+from typing import BinaryIO, Final
+
+lazy from python_calamine import CalamineError, CalamineSheet, CalamineWorkbook, SheetVisibleEnum
 
 from bitnexus.cluster.bookkeeping.imports.errors import QuestionError, TableError
 from bitnexus.cluster.bookkeeping.imports.rows import (
@@ -16,17 +17,10 @@ from bitnexus.cluster.bookkeeping.imports.rows import (
     ErrorCell,
     HiddenRow,
     NumberCell,
+    Row,
+    RowSource,
 )
-from bitnexus.cluster.bookkeeping.imports.workbook_scan import scan_workbook
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from typing import BinaryIO
-
-    from python_calamine import CalamineSheet
-
-    from bitnexus.cluster.bookkeeping.imports.rows import Row, RowSource
-    from bitnexus.cluster.bookkeeping.imports.workbook_scan import SheetScan
+from bitnexus.cluster.bookkeeping.imports.workbook_scan import SheetScan, scan_workbook
 
 MAX_CELLS: Final = 30_000_000
 _SPARSE_CELLS: Final = 500_000
@@ -40,12 +34,6 @@ def sheet_rows(stream: BinaryIO, name: str | None) -> RowSource:
     Raises:
         TableError: the workbook is damaged or exceeds a limit, or the sheet is ambiguous.
     """
-    from python_calamine import (  # noqa: PLC0415 - only workbooks need it
-        CalamineError,
-        CalamineWorkbook,
-        SheetVisibleEnum,
-    )
-
     scans = _checked_scans(stream)
     try:
         book = CalamineWorkbook.from_filelike(stream)
@@ -68,8 +56,6 @@ def sheet_rows(stream: BinaryIO, name: str | None) -> RowSource:
 
 def all_sheets(stream: BinaryIO) -> list[tuple[str, Iterator[Row]]]:
     """Return the name and the rows of every sheet. Raises TableError."""
-    from python_calamine import CalamineError, CalamineWorkbook  # noqa: PLC0415 - as above
-
     scans = _checked_scans(stream)
     try:
         book = CalamineWorkbook.from_filelike(stream)

@@ -4,17 +4,12 @@ A transfer between two own accounts appears in both statements, often on differe
 `STATEMENT_KEY` proves which statement an import read, so only that key may omit a row.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from bitnexus.cluster.bookkeeping.imports.transfers import MARK_KEY, STATEMENT_KEY, mark_of
 from bitnexus.node.client.errors import RejectedError
-
-if TYPE_CHECKING:
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Transfer
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.account_types import Transfer
 
 
 def is_from_other_statement(transfer: Transfer, account: str) -> bool:

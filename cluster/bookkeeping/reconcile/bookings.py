@@ -1,26 +1,19 @@
 """Finds second bookings of a line, and writes the commands for lines that `import` cannot book."""
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
 from decimal import Decimal
-from typing import TYPE_CHECKING
 from uuid import NAMESPACE_OID, uuid5
 
 from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue, existing_transfers
 from bitnexus.cluster.bookkeeping.imports.transfers import mark_of, row_memo
 from bitnexus.cluster.bookkeeping.reconcile.candidates import imported_fields
-from bitnexus.cluster.bookkeeping.reconcile.items import date_of, day_of
+from bitnexus.cluster.bookkeeping.reconcile.items import Item, date_of, day_of
+from bitnexus.cluster.bookkeeping.reconcile.report import Report
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.account_types import Statement
 from bitnexus.node.protocol.amounts import EXACT
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from bitnexus.cluster.bookkeeping.reconcile.items import Item
-    from bitnexus.cluster.bookkeeping.reconcile.report import Report
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Statement
 
 
 async def flag_second_bookings(report: Report, account: str, ledger: LedgerClient) -> None:

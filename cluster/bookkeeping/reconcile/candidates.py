@@ -4,22 +4,16 @@ A garbled reference cannot be distinguished from a missing reference. A line wit
 open entry is therefore ambiguous until a person decides.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.cluster.bookkeeping.reconcile.items import daily_runs, payments, total
+from bitnexus.cluster.bookkeeping.reconcile.items import Item, Window, daily_runs, payments, total
 from bitnexus.cluster.bookkeeping.reconcile.matcher import Match, grouped, match
+from bitnexus.cluster.bookkeeping.reconcile.references import References
 from bitnexus.cluster.bookkeeping.reports.tables import as_text
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
-
-    from bitnexus.cluster.bookkeeping.reconcile.items import Item, Window
-    from bitnexus.cluster.bookkeeping.reconcile.references import References
 
 _DAY: Final = attrgetter("day")
 _AMOUNT: Final = attrgetter("amount")

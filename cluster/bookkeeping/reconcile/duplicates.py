@@ -1,33 +1,25 @@
 """Finds the rows of an import that another writer has already recorded in the account."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
+from bitnexus.cluster.bookkeeping.imports.matching import Match as KnownRow
 from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue, existing_transfers
-from bitnexus.cluster.bookkeeping.imports.transfers import mark_of
+from bitnexus.cluster.bookkeeping.imports.transfers import Row, mark_of
 from bitnexus.cluster.bookkeeping.imports.writers import OtherImports, is_from_other_statement
 from bitnexus.cluster.bookkeeping.reconcile.items import (
     DEFAULT_DAYS,
+    Item,
     Window,
     bank_line,
     date_of,
     day_of,
     read_books,
 )
-from bitnexus.cluster.bookkeeping.reconcile.matcher import match
+from bitnexus.cluster.bookkeeping.reconcile.matcher import Match, match
 from bitnexus.cluster.bookkeeping.reconcile.references import References
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.input.uuid7 import uuid_text
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Mapping
-
-    from bitnexus.cluster.bookkeeping.imports.matching import Match as KnownRow
-    from bitnexus.cluster.bookkeeping.imports.transfers import Row
-    from bitnexus.cluster.bookkeeping.reconcile.items import Item
-    from bitnexus.cluster.bookkeeping.reconcile.matcher import Match
-    from bitnexus.node.client.ledger import LedgerClient
 
 
 async def find_duplicates(

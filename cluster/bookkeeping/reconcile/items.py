@@ -3,30 +3,24 @@
 A day is a `date.toordinal()`, and an amount is an integer in the account's smallest unit.
 """
 
-from __future__ import annotations
-
 from base64 import b32encode
 from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import date
 from decimal import Decimal
 from enum import IntEnum
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.lookups import PAGE_SIZE
-from bitnexus.cluster.bookkeeping.imports.transfers import OPENING_MEMO, TRANSIT_DAYS
+from bitnexus.cluster.bookkeeping.imports.transfers import OPENING_MEMO, TRANSIT_DAYS, Row
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.account_types import Entry, Statement
 from bitnexus.node.protocol.amounts import EXACT
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Sequence
-
-    from bitnexus.cluster.bookkeeping.imports.transfers import Row
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Entry, Statement
 
 DEFAULT_DAYS: Final = TRANSIT_DAYS
 _MEMO_CHARACTERS: Final = 50

@@ -4,27 +4,20 @@ Each pass groups the open items by a key, and splits each group into clusters of
 cluster is matched or listed as a whole, so no pass compares every line with every entry.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator
 from datetime import date
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeVar
+from typing import Final, Literal, NamedTuple
 
 from bitnexus.cluster.bookkeeping.reconcile.items import Item, Rank, total
-from bitnexus.cluster.bookkeeping.reconcile.references import series_in, series_of
+from bitnexus.cluster.bookkeeping.reconcile.references import References, series_in, series_of
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-
-    from bitnexus.cluster.bookkeeping.reconcile.references import References
-
-Outcome = Literal["matched", "amount_differs", "ambiguous"]
-Basis = Literal["reference", "amount", "decision"]
-_Cluster = tuple[list[Item], list[Item]]
+type Outcome = Literal["matched", "amount_differs", "ambiguous"]
+type Basis = Literal["reference", "amount", "decision"]
+type _Cluster = tuple[list[Item], list[Item]]
 """Lines and entries, both sorted by day."""
-_Key = TypeVar("_Key")
 _DAY: Final = attrgetter("day")
 _ANY_DAYS: Final = date.max.toordinal()
 
@@ -166,7 +159,9 @@ class _Matcher:
         self._matches.append(Match(outcome, basis, lines, entries))
 
 
-def grouped(items: Iterable[Item], *keys: Callable[[Item], _Key]) -> defaultdict[_Key, list[Item]]:
+def grouped[Key](
+    items: Iterable[Item], *keys: Callable[[Item], Key]
+) -> defaultdict[Key, list[Item]]:
     """Group items under each of their keys."""
     groups = defaultdict(list)
     for item in items:

@@ -4,18 +4,14 @@ Such an entry is either older than the period and had not reached the bank, or i
 was already on an earlier statement. Together they equal the difference of the opening balances.
 """
 
-from __future__ import annotations
-
 from collections import Counter
+from collections.abc import Iterable
 from itertools import combinations
 from math import comb
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.cluster.bookkeeping.reconcile.items import Item, Window
-    from bitnexus.cluster.bookkeeping.reconcile.matcher import Match
+from bitnexus.cluster.bookkeeping.reconcile.items import Item, Window
+from bitnexus.cluster.bookkeeping.reconcile.matcher import Match
 
 _MAX_COMBINATIONS: Final = 500
 """Among many more combinations, some would have the right sum by chance."""

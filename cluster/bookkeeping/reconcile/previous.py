@@ -1,14 +1,12 @@
 """Reads the JSON report of the last reconciliation, and carries its open items forward."""
 
-from __future__ import annotations
-
 import datetime as dt
 from collections import Counter
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from decimal import Decimal
 from hashlib import sha256
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import BinaryIO, Final
 
 import msgspec
 
@@ -18,18 +16,17 @@ from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue, get_trans
 from bitnexus.cluster.bookkeeping.imports.transfers import OPENING_MEMO
 from bitnexus.cluster.bookkeeping.reconcile.candidates import Decisions
 from bitnexus.cluster.bookkeeping.reconcile.items import (
+    Books,
     Item,
+    Window,
     date_of,
     entry_of,
     rank_entries,
     units,
 )
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.account_types import Statement
 from bitnexus.node.system.files.text import TextFileError, utf8_chunks
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.bookkeeping.reconcile.items import Books, Window
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Statement
 
 _CLEARED: Final = ("matched", "in_transit_at_start", "reversed")
 

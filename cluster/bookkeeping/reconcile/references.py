@@ -4,21 +4,16 @@ Banks change case, spacing and punctuation, so references are compared without t
 must start and end at a word boundary: `INV-1` is not found in `INV-17`.
 """
 
-from __future__ import annotations
-
 import re
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from unicodedata import normalize
 
+from bitnexus.cluster.bookkeeping.reconcile.items import Item
 from bitnexus.node.protocol.input.identifiers import id_to_bytes
 from bitnexus.node.protocol.input.uuid7 import uuid_text
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from bitnexus.cluster.bookkeeping.reconcile.items import Item
 
 _WORD: Final = re.compile(r"[^\W_]+")
 _ID: Final = re.compile(r"\w[\w:.-]*\w")

@@ -1,21 +1,23 @@
 """Classifies every line and entry, and leads from the ledger's balance to the bank's balance."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bitnexus.cluster.bookkeeping.reconcile import candidates
 from bitnexus.cluster.bookkeeping.reconcile.candidates import Decisions, unmatched
-from bitnexus.cluster.bookkeeping.reconcile.items import Rank, assign_keys, total
+from bitnexus.cluster.bookkeeping.reconcile.items import (
+    Books,
+    Item,
+    Rank,
+    Window,
+    assign_keys,
+    total,
+)
+from bitnexus.cluster.bookkeeping.reconcile.matcher import Match
 from bitnexus.cluster.bookkeeping.reconcile.opening import carried_over
+from bitnexus.cluster.bookkeeping.reconcile.previous import Carried
 from bitnexus.cluster.bookkeeping.reconcile.references import References
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.bookkeeping.reconcile.items import Books, Item, Window
-    from bitnexus.cluster.bookkeeping.reconcile.matcher import Match
-    from bitnexus.cluster.bookkeeping.reconcile.previous import Carried
 
 LOOKBACK_DAYS: Final = 31
 """How much older than usual an outstanding entry can be, if the bank's balance can confirm it."""

@@ -1,18 +1,13 @@
 """Lays out a reconciliation as a workbook to sign: a one-page summary and tables with filters."""
 
-from __future__ import annotations
-
+from collections.abc import Iterable, Mapping, Sequence
 from textwrap import wrap
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from xlsxwriter import Workbook
+
+from bitnexus.cluster.bookkeeping.reports.tables import Cell
 from bitnexus.cluster.bookkeeping.reports.workbook import Sheet, Style
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-
-    from xlsxwriter import Workbook
-
-    from bitnexus.cluster.bookkeeping.reports.tables import Cell
 
 _SOURCE: Final = {"key": 19, "details": 40, "row": 8, "transfer": 41}
 """The columns that are not printed, unless a sheet lists them."""

@@ -1,26 +1,21 @@
 """Prints the validation errors and the preview of an import, for both JSON files and tables."""
 
-from __future__ import annotations
-
 import sys
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NoReturn
+from pathlib import Path
+from typing import Final, NoReturn
 
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
+from bitnexus.cluster.bookkeeping.imports.lookups import Rights
+from bitnexus.cluster.bookkeeping.imports.preview import Preview
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import counted, print_line, write_json
 from bitnexus.node.system.files.text import TextFileError
 from bitnexus.node.system.printable import printable
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-    from pathlib import Path
-
-    from bitnexus.cluster.bookkeeping.imports.lookups import Rights
-    from bitnexus.cluster.bookkeeping.imports.preview import Preview
 
 SHOWN_FAULTS: Final = 20
 _ENCODING_ADVICE: Final = (

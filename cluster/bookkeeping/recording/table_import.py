@@ -1,12 +1,11 @@
 """Decides which rows of a table an import records, or stops if the user must decide."""
 
-from __future__ import annotations
-
 import shlex
 import sys
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, BinaryIO, Literal, NoReturn, Protocol
+from typing import BinaryIO, Literal, NoReturn, Protocol
 
 from bitnexus.cluster.bookkeeping.imports.entries import Fault, batches
 from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
@@ -20,6 +19,7 @@ from bitnexus.cluster.bookkeeping.imports.matching import (
 )
 from bitnexus.cluster.bookkeeping.imports.preview import Preview
 from bitnexus.cluster.bookkeeping.imports.staging import StagedRow, Staging
+from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
 from bitnexus.cluster.bookkeeping.recording.report import (
     SHOWN_FAULTS,
     ImportReport,
@@ -35,13 +35,8 @@ from bitnexus.cluster.output import (
     warn,
     write_json,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator
-
-    from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.shapes import NewTransaction
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.shapes import NewTransaction
 
 
 class ImportOptions(Protocol):

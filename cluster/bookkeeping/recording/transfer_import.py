@@ -1,13 +1,12 @@
 """Plans and records the transfers of a bank statement or of a list of transfers."""
 
-from __future__ import annotations
-
 from collections import deque
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from decimal import Decimal
 from functools import cached_property, partial
 from itertools import chain, groupby, islice
-from typing import TYPE_CHECKING, BinaryIO, Final, Protocol
+from typing import BinaryIO, Final, Protocol
 from uuid import UUID
 
 import msgspec
@@ -24,6 +23,7 @@ from bitnexus.cluster.bookkeeping.imports.matching import Match, Matches, last_c
 from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, TransferOptions
 from bitnexus.cluster.bookkeeping.imports.reconciliation import History, Plan, Reconciliation
 from bitnexus.cluster.bookkeeping.imports.restated import Restated
+from bitnexus.cluster.bookkeeping.imports.staging import StagedRow
 from bitnexus.cluster.bookkeeping.imports.tables import BOOKING_COLUMNS, Record, Skipped, Table
 from bitnexus.cluster.bookkeeping.imports.totals import Totals
 from bitnexus.cluster.bookkeeping.imports.transfer_matching import DECLINED, TransferMatcher
@@ -45,17 +45,12 @@ from bitnexus.cluster.output import counted, print_line, progress_bar, write_jso
 from bitnexus.consensus.currencies import DECIMALS
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.client.errors import NotFoundError
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.account_types import Transfer
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.protocol.input.account_requests import NewTransfer, encode_transfer
 from bitnexus.node.protocol.input.operations import open_operation
 from bitnexus.node.protocol.shapes import NewTransaction
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from bitnexus.cluster.bookkeeping.imports.staging import StagedRow
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Transfer
 
 _SHOWN_ACCOUNTS: Final = 10
 

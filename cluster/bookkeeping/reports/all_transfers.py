@@ -5,20 +5,15 @@ skips the records, but takes a request per account. The reader begins with the s
 to the activity once the stream has wasted as much time as the activity would take.
 """
 
-from __future__ import annotations
-
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bitnexus.cluster.bookkeeping.imports.lookups import PAGE_SIZE
 from bitnexus.node.client.errors import RejectedError
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator
-
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Transfer, TrialBalance
-    from bitnexus.node.protocol.shapes import BlockDetail
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.account_types import Transfer, TrialBalance
+from bitnexus.node.protocol.shapes import BlockDetail
 
 # Each cost is a number of records in the stream.
 _BLOCK_COST: Final = 20

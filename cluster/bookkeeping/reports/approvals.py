@@ -12,13 +12,12 @@ Transfers lack the keys of accounts and the fields of updates, so the tags come 
 hledger matches a part of a tag's name, so no name here may contain the name of another tag.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
+from collections.abc import AsyncIterator, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import groupby, islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec import UNSET
 
@@ -31,19 +30,14 @@ from bitnexus.consensus.accounts.operations import (
     TransferTerms,
     Update,
 )
-from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.accounts.results import AccountState, Decision, decode_decision
 from bitnexus.node.client.errors import NotFoundError
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.account_types import Transfer
 from bitnexus.node.protocol.input.uuid7 import uuid_text
+from bitnexus.node.protocol.shapes import BlockDetail
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Iterator
-
-    from bitnexus.consensus.accounts.results import AccountState, Decision
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Transfer
-    from bitnexus.node.protocol.shapes import BlockDetail
-
-    Tags = list[tuple[str, str]]
+type Tags = list[tuple[str, str]]
 
 _CONCURRENT_BLOCKS: Final = 16
 _SMALL_BLOCK_TRANSACTIONS: Final = 64

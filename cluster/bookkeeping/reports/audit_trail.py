@@ -1,17 +1,12 @@
 """The journal tags that show who recorded a transfer, and when."""
 
-from __future__ import annotations
-
 import datetime as dt
 from bisect import bisect_left
+from collections.abc import Iterable
 from itertools import accumulate
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.cluster.bookkeeping.reports.authors import Authors
-    from bitnexus.node.protocol.account_types import PeriodLock, Transfer
+from bitnexus.cluster.bookkeeping.reports.authors import Authors
+from bitnexus.node.protocol.account_types import PeriodLock, Transfer
 
 
 class AuditTrail:

@@ -3,14 +3,10 @@
 The lines are indexed in a temporary database, because a log can cover every payment of a year.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator
+from typing import Final
 
 _WRITE: Final = re.compile(
     r"[^=]*timestamp=(\S+) level=info logger=audit event=write_(\w+) client=([\w-]+) "

@@ -1,17 +1,13 @@
 """Groups balances by the `:`-separated parts of account names."""
 
-from __future__ import annotations
-
+from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from functools import reduce
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from bitnexus.node.protocol.amounts import EXACT
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
 
 _AMOUNTS: Final = ("balance", "opening", "money_in", "money_out")
 

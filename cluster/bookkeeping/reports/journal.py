@@ -5,23 +5,17 @@ the node reports. The format has no quoting, so characters that it would interpr
 percent-encoded. A temporary database sorts the transfers, so memory does not limit their number.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
+from collections.abc import Iterable, Iterator
 from decimal import Decimal
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
-from bitnexus.cluster.bookkeeping.reports.audit_trail import recording_time
+from bitnexus.cluster.bookkeeping.reports.audit_trail import AuditTrail, recording_time
+from bitnexus.node.protocol.account_types import Transfer, TrialBalance
 from bitnexus.node.protocol.amounts import EXACT
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from bitnexus.cluster.bookkeeping.reports.audit_trail import AuditTrail
-    from bitnexus.node.protocol.account_types import Transfer, TrialBalance
 
 _CHANGES: Final = msgspec.msgpack.Decoder(list[tuple[int, Decimal]])
 _MOVING_KINDS: Final = frozenset({"transfer", "capture", "reverse"})

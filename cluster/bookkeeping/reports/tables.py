@@ -4,29 +4,24 @@ CSV has a byte-order mark, which Excel needs to detect UTF-8. Text that a spread
 as a formula is prefixed with an apostrophe.
 """
 
-from __future__ import annotations
-
 import csv
 import datetime as dt
 import io
 import re
+from collections.abc import Sequence
 from decimal import Decimal
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
+from bitnexus.cluster.bookkeeping.reports.groups import Group
+from bitnexus.node.protocol.account_types import Statement, StatementRow
 from bitnexus.node.protocol.amounts import EXACT, amount_of
 from bitnexus.node.protocol.input.times import local_time
+from bitnexus.node.protocol.tree_types import TreePage
+lazy from bitnexus.node.protocol.shapes import HistoryItem
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.cluster.bookkeeping.reports.groups import Group
-    from bitnexus.node.protocol.account_types import Statement, StatementRow
-    from bitnexus.node.protocol.shapes import HistoryItem
-    from bitnexus.node.protocol.tree_types import TreePage
-
-Cell = str | Decimal | dt.date | dt.datetime
+type Cell = str | Decimal | dt.date | dt.datetime
 """A time has no time zone, because a spreadsheet cannot store one."""
 
 BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"

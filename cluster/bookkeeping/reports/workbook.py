@@ -3,25 +3,19 @@
 A spreadsheet keeps 15 significant digits, so a longer amount is written as text and never rounded.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import shutil
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from decimal import Decimal
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import BinaryIO, Final
 
 from xlsxwriter import Workbook
 
-from bitnexus.cluster.bookkeeping.reports.tables import cell_text
+from bitnexus.cluster.bookkeeping.reports.tables import Cell, cell_text
 from bitnexus.node.protocol.errors import LedgerError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
-
-    from bitnexus.cluster.bookkeeping.reports.tables import Cell
 
 MAX_ROWS: Final = 1_048_576
 MAX_CHARACTERS: Final = 32_767
@@ -42,7 +36,7 @@ _WIDTHS: Final = {
     "currency": 10,
 }
 _WIDTH: Final = 16
-Style = dict[str, object]
+type Style = dict[str, object]
 
 
 class WorkbookLimitError(LedgerError):

@@ -1,21 +1,16 @@
 """Checks the decisions in a history's chain, and the clients' account operations."""
 
-from __future__ import annotations
-
 from itertools import groupby
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from uuid import UUID
 
+from bitnexus.cluster.chaos.checks.case import Case
 from bitnexus.cluster.chaos.checks.views import Step, check_views
 from bitnexus.cluster.chaos.history import ChainBlock, FaultRecord, HistoryError
 from bitnexus.cluster.checker.bank import Replay
 from bitnexus.cluster.checker.bank_decoding import decode_recorded
-from bitnexus.cluster.checker.check import NEVER_US, Write, WriteOutcome, known_indexes
+from bitnexus.cluster.checker.check import NEVER_US, Id, Tally, Write, WriteOutcome, known_indexes
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.chaos.checks.case import Case
-    from bitnexus.cluster.checker.check import Id, Tally
 
 EXPIRY_US: Final = 4_000_000
 """The time without faults within which a due hold must expire."""

@@ -4,18 +4,18 @@ A million operations must fit in memory, so users and rows are interned, and wri
 only the fields that a rule needs.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import StrEnum, unique
 from fractions import Fraction
 from sys import intern
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from bitnexus.cluster.chaos.history import (
+    AnyLine,
     Balance,
     ChainBlock,
     Consistency,
@@ -30,6 +30,7 @@ from bitnexus.cluster.chaos.history import (
     Outcome,
     Read,
     ReceiptRead,
+    Row,
     View,
     Write,
     highest_index,
@@ -37,13 +38,6 @@ from bitnexus.cluster.chaos.history import (
 from bitnexus.cluster.checker import bank
 from bitnexus.cluster.checker import check as checker
 from bitnexus.node.protocol.problem_kinds import ProblemKind
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.cluster.chaos.history import AnyLine, Row
-
-_LineT = TypeVar("_LineT")
 
 _WRITE_OUTCOMES: Final = {
     Outcome.OK: checker.WriteOutcome.ACKNOWLEDGED,
@@ -53,11 +47,11 @@ _WRITE_OUTCOMES: Final = {
 }
 
 
-class Numbered(NamedTuple, Generic[_LineT]):
+class Numbered[LineT](NamedTuple):
     """A history line with its line number, starting at 1."""
 
     number: int
-    line: _LineT
+    line: LineT
 
 
 class ReceiptHash(NamedTuple):
@@ -106,7 +100,7 @@ class Case:
     def keep(self, number: int, line: object) -> None:
         self._others[type(line)].append(Numbered(number, line))
 
-    def every(self, kind: type[_LineT]) -> list[Numbered[_LineT]]:
+    def every[LineT](self, kind: type[LineT]) -> list[Numbered[LineT]]:
         """Return the lines of one type. Blocks are returned without their transactions.
 
         Writes, reads and receipt lookups are too many to keep here. They are in `operations`.

@@ -1,12 +1,10 @@
 """Checks the final chain, and compares the responses, streams and balances with it."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.cluster.chaos.checks.case import RunRule
+from bitnexus.cluster.chaos.checks.case import Case, Numbered, RunRule
 from bitnexus.cluster.chaos.history import (
     BlockRead,
     ChainBlock,
@@ -14,13 +12,11 @@ from bitnexus.cluster.chaos.history import (
     Events,
     Head,
     Postgres,
+    Proof,
+    Read,
 )
+from bitnexus.cluster.checker.check import Ledger, Tally
 from bitnexus.consensus.merkle import CompactRange, leaf_hash, verify_inclusion
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.chaos.checks.case import Case, Numbered
-    from bitnexus.cluster.chaos.history import Proof, Read
-    from bitnexus.cluster.checker.check import Ledger, Tally
 
 _SHORT: Final = 12
 

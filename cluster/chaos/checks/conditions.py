@@ -4,22 +4,16 @@ Only the `down` and `cuts` fields of a fault are used. A majority is connected i
 up, each pair of them can communicate in both directions, and clients can reach one of them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import combinations
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
-from bitnexus.cluster.chaos.history import CLIENTS
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from bitnexus.cluster.chaos.history import FaultRecord, Machine, Members
+from bitnexus.cluster.chaos.history import CLIENTS, FaultRecord, Machine, Members
 
 OVERLOADED: Final = 0.7
 """A run counts as overloaded if it waits for a CPU for more than this fraction of the time.

@@ -1,18 +1,12 @@
 """Sums the measured effects of a history's faults, and finds scheduled faults that had none."""
 
-from __future__ import annotations
-
 from collections import defaultdict
-from typing import TYPE_CHECKING
+from collections.abc import Iterator, Mapping
 
 import msgspec
 
+from bitnexus.cluster.chaos.checks.case import Case
 from bitnexus.cluster.chaos.history import FaultRecord, SkippedFault
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-
-    from bitnexus.cluster.chaos.checks.case import Case
 
 
 class FaultTotals(msgspec.Struct, kw_only=True):

@@ -5,25 +5,19 @@ it exceeds both the limit and a multiple of its standard error. The regression u
 because consecutive samples are correlated and a burst of clients would otherwise resemble a leak.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
+from collections.abc import Iterator, Sequence
 from itertools import groupby
 from operator import itemgetter
 from statistics import fmean, linear_regression
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
-from bitnexus.cluster.chaos.checks.case import RunRule
+from bitnexus.cluster.chaos.checks.case import Case, Numbered, RunRule
 from bitnexus.cluster.chaos.history import FaultRecord, Observation
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from bitnexus.cluster.chaos.checks.case import Case, Numbered
-    from bitnexus.cluster.checker.check import Tally
+from bitnexus.cluster.checker.check import Tally
 
 _WARM_UP: Final = 0.3
 _MIN_MEANS: Final = 8

@@ -3,22 +3,22 @@
 The history is read once for the checks, and a second time if excerpts are needed.
 """
 
-from __future__ import annotations
-
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable, Sequence
+from typing import Any
 
 import msgspec
 
 from bitnexus.cluster.bench.timings import no_collection
 from bitnexus.cluster.chaos.checks.accounts import check_accounts, unrecorded_ids
-from bitnexus.cluster.chaos.checks.case import Numbered, RunRule, rule_title, sort_lines
+from bitnexus.cluster.chaos.checks.case import Case, Numbered, RunRule, rule_title, sort_lines
 from bitnexus.cluster.chaos.checks.chains import check_chains, check_events, check_money
 from bitnexus.cluster.chaos.checks.effects import FaultTotals, missed_faults, total_effects
 from bitnexus.cluster.chaos.checks.growth import Trend, check_growth
 from bitnexus.cluster.chaos.checks.service import Availability, check_service
 from bitnexus.cluster.chaos.history import (
     ANY_NODE,
+    AnyLine,
     ChainBlock,
     FaultRecord,
     Header,
@@ -29,14 +29,8 @@ from bitnexus.cluster.chaos.history import (
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.checker import check as checker
 from bitnexus.cluster.checker.bank_invariants import BankRule
+from bitnexus.cluster.checker.check import Breach
 from bitnexus.cluster.output import counted
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from bitnexus.cluster.chaos.checks.case import Case
-    from bitnexus.cluster.chaos.history import AnyLine
-    from bitnexus.cluster.checker.check import Breach
 
 _LEDGER_RULES = (*checker.Rule, *BankRule)
 _RUN_RULES = tuple(RunRule)

@@ -4,16 +4,15 @@ Measurements are in elapsed time. The header's limits apply to effective time (s
 commit counts from the moment that a client receives its acknowledgement.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from bitnexus.cluster.chaos.checks.case import RunRule
+from bitnexus.cluster.chaos.checks.case import Case, Numbered, RunRule
 from bitnexus.cluster.chaos.checks.conditions import (
     EffectiveClock,
     Load,
@@ -22,13 +21,7 @@ from bitnexus.cluster.chaos.checks.conditions import (
     was_hindered,
 )
 from bitnexus.cluster.chaos.history import FaultRecord, Machine, Members, Observation
-from bitnexus.cluster.checker.check import Write, WriteOutcome
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from bitnexus.cluster.chaos.checks.case import Case, Numbered
-    from bitnexus.cluster.checker.check import Tally
+from bitnexus.cluster.checker.check import Tally, Write, WriteOutcome
 
 _LASTING_US: Final = 1_000_000
 """A shorter outage of the leader may go unnoticed, so it does not count as a failover."""

@@ -4,30 +4,22 @@ The expected rows come from the model's effects alone. Nothing here uses the cod
 events, statements or the PostgreSQL copy. docs/reference/spec/chaos-history.md defines the tables.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from decimal import Context
+from decimal import Context, Decimal
 from fractions import Fraction
 from itertools import zip_longest
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from bitnexus.cluster.chaos.checks.case import RunRule
+from bitnexus.cluster.chaos.checks.case import Case, RunRule
 from bitnexus.cluster.chaos.history import HistoryError, View
-from bitnexus.cluster.checker.bank_model import ZERO
+from bitnexus.cluster.checker.bank_model import ZERO, Account, Changes, Effect, Id, Request
+from bitnexus.cluster.checker.check import Tally
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
-    from decimal import Decimal
-
-    from bitnexus.cluster.chaos.checks.case import Case
-    from bitnexus.cluster.checker.bank_model import Account, Changes, Effect, Id, Request
-    from bitnexus.cluster.checker.check import Tally
-
-Fields = dict[str, object]
+type Fields = dict[str, object]
 """One row of a table, by column."""
 
 _RULES: Final = {

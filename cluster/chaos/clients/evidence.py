@@ -1,33 +1,32 @@
 """Converts streams, history pages and proofs that a node returned into history fields."""
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 import msgspec
 from msgspec.structs import replace
 
-from bitnexus.cluster.chaos.history import Proof, Row, digest
+from bitnexus.cluster.chaos.history import Head, Proof, Row, digest
 from bitnexus.consensus.accounts import signatures
 from bitnexus.consensus.accounts.operations import Condition, decode_operation
 from bitnexus.consensus.block import SIGNATURE_BYTES, block_from_parts, encode_transaction
 from bitnexus.consensus.decisions import OPERATION_MARK
-from bitnexus.consensus.membership.members import genesis_block
+from bitnexus.consensus.membership.members import Genesis, genesis_block
 from bitnexus.consensus.merkle import leaf_hash
 from bitnexus.consensus.payload import ENCODER
+from bitnexus.node.client.calls.event_stream import StreamEvent
 from bitnexus.node.proofs.shapes import Proof as ProofDocument
 from bitnexus.node.proofs.verify import ProofError, verify_proof
-from bitnexus.node.protocol.shapes import BlockDetail, BlockSummary, Receipt
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.cluster.chaos.history import Head
-    from bitnexus.consensus.membership.members import Genesis
-    from bitnexus.node.client.calls.event_stream import StreamEvent
-    from bitnexus.node.protocol.shapes import HistoryPage, ReceiptLookup, RecordedTransaction
+from bitnexus.node.protocol.shapes import (
+    BlockDetail,
+    BlockSummary,
+    HistoryPage,
+    Receipt,
+    ReceiptLookup,
+    RecordedTransaction,
+)
 
 
 @dataclass(slots=True)

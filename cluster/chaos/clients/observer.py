@@ -4,25 +4,21 @@ The observations are recorded in the history, and faults use them to find the le
 does not respond quickly is recorded as unresponsive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import httpx
 import msgspec
 
 from bitnexus.cluster.chaos.clients.caller import plain_http, send_once
 from bitnexus.cluster.chaos.history import Change, Machine, Members, Observation, Outcome
+from bitnexus.cluster.chaos.journal import Journal
+from bitnexus.cluster.chaos.sites.site import Site, SiteNode
 from bitnexus.cluster.chaos.sites.sockets import descriptors_of, memory_of, waited_of
 from bitnexus.node.protocol.problem_kinds import ProblemKind
 from bitnexus.node.protocol.shapes import Cluster
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.chaos.journal import Journal
-    from bitnexus.cluster.chaos.sites.site import Site, SiteNode
 
 EVERY_S: Final = 0.25
 _ASK_TIMEOUT_S: Final = 0.5

@@ -1,10 +1,10 @@
 """Draws requests that use the payment rules of chain format 3, mixed with those of format 2."""
 
-from __future__ import annotations
-
 from collections import deque
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from random import Random
+from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 from bitnexus.cluster.chaos.clients.teller import (
     ACCOUNTS,
@@ -18,10 +18,6 @@ from bitnexus.consensus.accounts.groups import link
 from bitnexus.consensus.accounts.operations import MAX_GROUP_OPERATIONS
 from bitnexus.node.protocol.input.identifiers import id_to_uuid
 
-if TYPE_CHECKING:
-    from random import Random
-    from uuid import UUID
-
 EXTRA_ACCOUNTS: Final[dict[str, dict[str, Any]]] = {
     "voucher": {"currency": "EUR", "decimals": 3, "floor": "-25.005", "metadata": {"tier": 1}},
     "loan": {"currency": "EUR", "floor": None, "ceiling": "0"},
@@ -34,7 +30,7 @@ _ENDED: Final = frozenset({"not_held", "hold_expired", "already_reversed", "not_
 _STALLS: Final = tuple(f"stall-{number}" for number in range(12))
 """Accounts that only groups open which are too large, so that they never exist."""
 
-_Legs = list[tuple[str, str]]
+type _Legs = list[tuple[str, str]]
 """Pairs of a debited and a credited account."""
 
 

@@ -5,24 +5,18 @@ declined, so that every decline reason occurs. Keys come from a small pool, and 
 signed by all, some or none of them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from random import Random
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from nacl.signing import SigningKey
 
-from bitnexus.consensus.accounts.operations import Signature
+from bitnexus.consensus.accounts.operations import Draw, Posting, Signature
 from bitnexus.consensus.accounts.signatures import signed_bytes, with_signatures
 from bitnexus.consensus.transaction import encode_transaction
 from bitnexus.node.protocol.input import operations
-
-if TYPE_CHECKING:
-    from random import Random
-
-    from bitnexus.consensus.accounts.operations import Draw, Posting
 
 CUSTOMERS: Final = ("ada", "bob", "eve", "shop", "club")
 ACCOUNTS: Final[dict[str, dict[str, Any]]] = {

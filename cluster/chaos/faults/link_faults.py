@@ -3,29 +3,17 @@
 A fault removes only its own conditions, so a link that two faults cut stays cut until both end.
 """
 
-from __future__ import annotations
-
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from random import Random
+from typing import Final
 
-from bitnexus.cluster.chaos.fault_context import (
-    UNTIL_HEALED_S,
-    Effect,
-    SkippedError,
-    both_ways,
-    choose,
-    pairs_of,
-)
+from bitnexus.cluster.chaos.fault_context import UNTIL_HEALED_S, Effect, FaultContext, choose
 from bitnexus.cluster.chaos.kinds import FaultKind
+from bitnexus.cluster.chaos.scenario import Injection
 from bitnexus.cluster.chaos.sites.proxy import Condition
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-    from random import Random
-
-    from bitnexus.cluster.chaos.fault_context import FaultContext, Names, Pair
-    from bitnexus.cluster.chaos.scenario import Injection
+from bitnexus.cluster.chaos.targets import Names, Pair, SkippedError, both_ways, pairs_of
 
 _CUT: Final = Condition(cut=True)
 _DISCONNECT_SHARE: Final = 0.5

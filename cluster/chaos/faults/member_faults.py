@@ -4,19 +4,21 @@ A membership change is retried until it completes, as an operator would retry it
 unknown, the leader's member list shows whether it took effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 import msgspec
 
 from bitnexus.cluster.chaos.clients.caller import record_internal_errors
-from bitnexus.cluster.chaos.fault_context import Effect, FaultContext, SkippedError, choose
+from bitnexus.cluster.chaos.fault_context import Effect, FaultContext, choose
 from bitnexus.cluster.chaos.history import Change, Outcome
+from bitnexus.cluster.chaos.scenario import Injection
 from bitnexus.cluster.chaos.sites.site import LOOPBACK
+from bitnexus.cluster.chaos.targets import SkippedError
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.local.process import ProcessState, SupervisedProcess
 from bitnexus.cluster.new.node import Introduction, NewNode, init_node, introduce
@@ -34,12 +36,6 @@ from bitnexus.node.config import (
 )
 from bitnexus.node.keys.identity import unused_file, unused_text
 from bitnexus.node.system.files.staged import write_atomically
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
-    from pathlib import Path
-
-    from bitnexus.cluster.chaos.scenario import Injection
 
 ADMINISTRATOR: Final = 900_000
 """The client number under which administrative requests are recorded."""

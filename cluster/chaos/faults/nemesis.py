@@ -3,14 +3,14 @@
 Faults may overlap. An unexpected exception in a fault ends the run.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager
+from typing import Final
 
 from msgspec.structs import replace
 
-from bitnexus.cluster.chaos.fault_context import SkippedError
+from bitnexus.cluster.chaos.fault_context import Effect, FaultContext
 from bitnexus.cluster.chaos.faults import (
     link_faults,
     member_faults,
@@ -21,13 +21,8 @@ from bitnexus.cluster.chaos.faults import (
 from bitnexus.cluster.chaos.faults.readiness import wait_until_ready
 from bitnexus.cluster.chaos.history import FaultRecord, SkippedFault
 from bitnexus.cluster.chaos.kinds import PARTITION_FAULTS, POSTGRES_FAULTS, FaultKind
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-    from contextlib import AbstractAsyncContextManager
-
-    from bitnexus.cluster.chaos.fault_context import Effect, FaultContext
-    from bitnexus.cluster.chaos.scenario import Injection
+from bitnexus.cluster.chaos.scenario import Injection
+from bitnexus.cluster.chaos.targets import SkippedError
 
 KINDS: Final[
     Mapping[FaultKind, Callable[[FaultContext, Injection], AbstractAsyncContextManager[Effect]]]

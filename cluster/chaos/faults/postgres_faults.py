@@ -1,25 +1,20 @@
 """Faults of the cluster's PostgreSQL server: stops, pauses and table locks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import psycopg
 
-from bitnexus.cluster.chaos.fault_context import Effect, SkippedError
+from bitnexus.cluster.chaos.fault_context import Effect, FaultContext
 from bitnexus.cluster.chaos.faults.process_faults import suspended
+from bitnexus.cluster.chaos.scenario import Injection
 from bitnexus.cluster.chaos.sites.site import DATABASE
+from bitnexus.cluster.chaos.targets import SkippedError
 from bitnexus.cluster.local.process import send_signal
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from bitnexus.cluster.chaos.fault_context import FaultContext
-    from bitnexus.cluster.chaos.scenario import Injection
 
 _AGAIN_S: Final = 0.2
 _CONNECT_S: Final = 2

@@ -4,23 +4,16 @@ Faults may overlap, because `Site` counts the faults that keep each node down, a
 each fault's values.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.cluster.chaos.fault_context import UNTIL_HEALED_S, Effect, choose
+from bitnexus.cluster.chaos.fault_context import UNTIL_HEALED_S, Effect, FaultContext, choose
 from bitnexus.cluster.chaos.history import FaultRecord
 from bitnexus.cluster.chaos.kinds import SLOW_CPU_RUN_S
-from bitnexus.cluster.chaos.world import Counted
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Sequence
-
-    from bitnexus.cluster.chaos.fault_context import FaultContext
-    from bitnexus.cluster.chaos.scenario import Injection
-    from bitnexus.cluster.chaos.world import World
+from bitnexus.cluster.chaos.scenario import Injection
+from bitnexus.cluster.chaos.world import Counted, World
 
 _CAUGHT_UP_S: Final = 10.0
 _SERVING_S: Final = 30.0

@@ -1,16 +1,12 @@
 """Makes a scheduled fault wait until its target serves, so that a slow host cannot void it."""
 
-from __future__ import annotations
+from typing import Final
 
-from typing import TYPE_CHECKING, Final
-
-from bitnexus.cluster.chaos.fault_context import SkippedError, choose
+from bitnexus.cluster.chaos.fault_context import FaultContext, choose
 from bitnexus.cluster.chaos.faults.postgres_faults import wait_for_postgres
 from bitnexus.cluster.chaos.kinds import MEMBER_FAULTS, POSTGRES_FAULTS, FaultKind
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.chaos.fault_context import FaultContext
-    from bitnexus.cluster.chaos.scenario import Injection
+from bitnexus.cluster.chaos.scenario import Injection
+from bitnexus.cluster.chaos.targets import SkippedError
 
 _READY_S: Final = 15.0
 """How long a fault waits, in effective time."""

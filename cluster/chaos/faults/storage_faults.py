@@ -1,25 +1,19 @@
 """Storage faults on real processes: power cuts, failed syncs and flipped bits."""
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import ExitStack, asynccontextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import httpx
 
 from bitnexus.cluster.chaos.clients.caller import plain_http, send_once
-from bitnexus.cluster.chaos.fault_context import Effect, SkippedError, choose
+from bitnexus.cluster.chaos.fault_context import Effect, FaultContext, choose
 from bitnexus.cluster.chaos.faults.process_faults import release_nodes, wait_until_serving
+from bitnexus.cluster.chaos.scenario import Injection
 from bitnexus.cluster.chaos.sites import disk
-from bitnexus.cluster.chaos.sites.disk import Store
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Mapping
-
-    from bitnexus.cluster.chaos.fault_context import FaultContext
-    from bitnexus.cluster.chaos.scenario import Injection
-    from bitnexus.cluster.chaos.sites.disk import Disk
+from bitnexus.cluster.chaos.sites.disk import Disk, Store
+from bitnexus.cluster.chaos.targets import SkippedError
 
 _HANG_S: Final = 0.3
 """The longest wait for a sync to hang. Without that wait, few power cuts find anything unsynced."""

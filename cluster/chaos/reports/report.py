@@ -3,21 +3,15 @@
 All text from the history is escaped, because the history file is untrusted.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterable, Iterator, Sequence
 from html import escape
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.chaos.checks.case import rule_title
+from bitnexus.cluster.chaos.checks.judge import RuleVerdict, Verdict
 from bitnexus.cluster.chaos.checks.service import heals_of
-from bitnexus.cluster.chaos.reports.timeline import PERCENTILES, draw_timeline, percentiles
+from bitnexus.cluster.chaos.reports.timeline import PERCENTILES, Figures, draw_timeline, percentiles
 from bitnexus.cluster.chaos.reports.words import excerpt_lines, facts_of, fault_rows, length, spread
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-
-    from bitnexus.cluster.chaos.checks.judge import RuleVerdict, Verdict
-    from bitnexus.cluster.chaos.reports.timeline import Figures
 
 STYLE: Final = """
 :root{color-scheme:light dark}

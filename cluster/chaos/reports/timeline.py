@@ -3,16 +3,16 @@
 Time is divided into a fixed number of slots, so the operation counts take constant memory.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate, groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.chaos.history import (
+    AnyLine,
     FaultRecord,
     HistoryError,
     Observation,
@@ -23,11 +23,6 @@ from bitnexus.cluster.chaos.history import (
 )
 from bitnexus.cluster.chaos.reports.words import length, moment, what, who
 from bitnexus.cluster.drawing import WIDTH, Axis, Bar, Chart
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-
-    from bitnexus.cluster.chaos.history import AnyLine
 
 _LEFT: Final = 128
 SLOTS: Final = 240

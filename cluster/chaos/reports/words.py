@@ -1,13 +1,14 @@
 """Formats history lines and verdicts for the terminal and the HTML report."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from statistics import median
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.chaos.checks.case import rule_title
+from bitnexus.cluster.chaos.checks.conditions import Load
+from bitnexus.cluster.chaos.checks.judge import Excerpt, Verdict
 from bitnexus.cluster.chaos.history import (
+    AnyLine,
     Balance,
     BlockRead,
     ChainBlock,
@@ -20,16 +21,12 @@ from bitnexus.cluster.chaos.history import (
     Outcome,
     Read,
     ReceiptRead,
+    Row,
     Status,
     View,
     Write,
 )
 from bitnexus.cluster.output import print_fields, print_line, print_table
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.chaos.checks.conditions import Load
-    from bitnexus.cluster.chaos.checks.judge import Excerpt, Verdict
-    from bitnexus.cluster.chaos.history import AnyLine, Row
 
 _US_PER_S: Final = 1_000_000
 _US_PER_MS: Final = 1_000

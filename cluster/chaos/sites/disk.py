@@ -4,8 +4,6 @@ The node's processes preload `_disk.c`, which logs their unsynced pages and read
 `Disk` writes. A patch in Python would see neither LMDB's syncs nor the child processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import fcntl
@@ -14,18 +12,16 @@ import os
 import signal
 import struct
 from collections import Counter
+from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import IntEnum, unique
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from random import Random
+from typing import Final
 
 from bitnexus.cluster.local.process import send_signal
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from random import Random
 
 _SPEC: Final = find_spec(f"{__package__}._disk")
 LIBRARY: Final = None if _SPEC is None else Path(str(_SPEC.origin))

@@ -15,8 +15,6 @@ control bounds the buffered data.
 A connection that has lost bytes cannot continue, so it is reset when the link stops discarding.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl
@@ -24,18 +22,15 @@ import socket
 import struct
 import termios
 from collections import Counter, deque
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final, cast
+from random import Random
+from typing import Final, cast
 
+from bitnexus.cluster.chaos.sites.responses import HttpResponses
 from bitnexus.node.api.http.listener import Acceptor
 from bitnexus.node.config import join_address, split_address
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-    from random import Random
-
-    from bitnexus.cluster.chaos.sites.responses import HttpResponses
 
 _HELD_BYTES: Final = 256 * 1024
 """The bytes that a slow or cut link buffers before the proxy stops reading from the sender."""

@@ -5,17 +5,13 @@ returns the inode of a single IPv4 socket without scanning all connections, and 
 its owner.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+from typing import Final
 
 _NETLINK_SOCK_DIAG: Final = 4
 _SOCK_DIAG_BY_FAMILY: Final = 20

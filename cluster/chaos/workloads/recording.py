@@ -1,8 +1,8 @@
 """Ledger clients that record their calls in a history, for applications under test."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final, cast
+from collections.abc import Callable, Sequence
+from typing import Any, Final, cast
+from uuid import UUID
 
 from msgspec import UNSET
 
@@ -10,6 +10,7 @@ from bitnexus.cluster.chaos.clients.caller import record_internal_errors
 from bitnexus.cluster.chaos.clients.evidence import page_fields, place_of
 from bitnexus.cluster.chaos.history import (
     ANY_NODE,
+    AnyLine,
     Consistency,
     Outcome,
     Read,
@@ -20,7 +21,8 @@ from bitnexus.cluster.chaos.history import (
 from bitnexus.cluster.chaos.workloads.workloads import transfer_of
 from bitnexus.cluster.checker.bank_decoding import ACCEPTED
 from bitnexus.node.client.blocking import BlockingClient, Ledger
-from bitnexus.node.client.calls.arguments import as_uuid
+from bitnexus.node.client.calls.arguments import Consistency as Wanted
+from bitnexus.node.client.calls.arguments import Order, as_uuid
 from bitnexus.node.client.calls.records import canonical_bytes, with_id
 from bitnexus.node.client.errors import (
     BatchError,
@@ -30,18 +32,9 @@ from bitnexus.node.client.errors import (
     UnavailableError,
 )
 from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.input.identifiers import IdLike
 from bitnexus.node.protocol.input.operations import UNCHANGED, Unchanged
-from bitnexus.node.protocol.shapes import NewTransaction, Receipt
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from uuid import UUID
-
-    from bitnexus.cluster.chaos.history import AnyLine
-    from bitnexus.node.client.calls.arguments import Consistency as Wanted
-    from bitnexus.node.client.calls.arguments import Order
-    from bitnexus.node.protocol.input.identifiers import IdLike
-    from bitnexus.node.protocol.shapes import HistoryPage, ReceiptLookup
+from bitnexus.node.protocol.shapes import HistoryPage, NewTransaction, Receipt, ReceiptLookup
 
 ATTEMPT_TIMEOUT_S: Final = 1.0
 """A short timeout per attempt, so that the client fails over as quickly as the cluster."""

@@ -4,38 +4,30 @@ Holds can still expire after the clients have stopped, so every view names its l
 `views.py` checks the rows.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
+from collections.abc import AsyncGenerator, Coroutine, Iterable, Iterator, Sequence
 from contextlib import aclosing
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import psycopg
 from msgspec.structs import replace
 from psycopg.rows import dict_row
 
-from bitnexus.cluster.chaos.checks.views import cell, net_postings
+from bitnexus.cluster.chaos.checks.views import Fields, cell, net_postings
 from bitnexus.cluster.chaos.clients.caller import record_internal_errors
 from bitnexus.cluster.chaos.clients.evidence import raw_of
-from bitnexus.cluster.chaos.history import View, digest
+from bitnexus.cluster.chaos.fault_context import FaultContext
+from bitnexus.cluster.chaos.history import View, ViewTable, digest
+from bitnexus.cluster.chaos.journal import Journal
 from bitnexus.consensus.block import RESERVED_KINDS
 from bitnexus.node.client.errors import LedgerClientError
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.protocol.shapes import BlockDetail
+from bitnexus.node.protocol.account_types import Account, Posting, StatementRow, Transfer
+from bitnexus.node.protocol.shapes import BlockDetail, FilteredBlock
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Coroutine, Iterable, Iterator, Sequence
-
-    from bitnexus.cluster.chaos.checks.views import Fields
-    from bitnexus.cluster.chaos.fault_context import FaultContext
-    from bitnexus.cluster.chaos.history import ViewTable
-    from bitnexus.cluster.chaos.journal import Journal
-    from bitnexus.node.protocol.account_types import Account, Posting, StatementRow, Transfer
-    from bitnexus.node.protocol.shapes import FilteredBlock
-
-    Event = BlockDetail | FilteredBlock
+type Event = BlockDetail | FilteredBlock
 
 _STALL_S: Final = 60.0
 """The effective time within which the next view must arrive."""

@@ -1,11 +1,10 @@
 """`bitnexus account` and `balance`."""
 
-from __future__ import annotations
-
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, BinaryIO, Final, Literal
+from typing import Annotated, Any, BinaryIO, Final, Literal
 
 import typer
 
@@ -13,7 +12,7 @@ from bitnexus.cluster.cli.group import NamesCommand, OneLineGroup
 from bitnexus.cluster.cli.key_options import key_or_file
 from bitnexus.cluster.cli.ledger_values import MAX_PAGE, parse_id, read_json_option, typed_suffix
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
-from bitnexus.cluster.cli.proof_report import report_statement
+from bitnexus.cluster.cli.proof_report import OnEntry, report_statement
 from bitnexus.cluster.cli.trust_options import TrustOptions
 from bitnexus.cluster.cli.write_options import WriteOptions
 from bitnexus.cluster.errors import CommandError, ExitCode
@@ -30,17 +29,12 @@ from bitnexus.cluster.output import (
     warn,
     write_json,
 )
+from bitnexus.node.protocol.account_types import Account
 from bitnexus.node.protocol.input.identifiers import IdSource
 from bitnexus.node.protocol.input.times import basis_for
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
-
-    from bitnexus.cluster.cli.proof_report import OnEntry
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.proofs.policy import Policy
-    from bitnexus.node.proofs.statements import ProvedStatement
-    from bitnexus.node.protocol.account_types import Account
+lazy from bitnexus.node.client.ledger import LedgerClient
+lazy from bitnexus.node.proofs.policy import Policy
+lazy from bitnexus.node.proofs.statements import ProvedStatement
 
 _NO_FLOOR: Final = "none"
 _FLOOR_HELP: Final = "The lowest available amount that a transfer may leave, or none for no limit."

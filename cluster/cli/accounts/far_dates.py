@@ -1,16 +1,11 @@
 """Questions a booking date that is probably a typing error."""
 
-from __future__ import annotations
-
 import sys
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
 from bitnexus.cluster.bookkeeping.far_dates import far_date_text
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import confirm, print_note
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 
 def question_dates(days: Iterable[str | None]) -> None:

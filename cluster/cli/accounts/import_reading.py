@@ -1,13 +1,13 @@
 """Reads the bank statement of one account for a command that does not record its rows."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
+from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.formats import open_table
 from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, TransferOptions, file_options
@@ -16,13 +16,8 @@ from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
 from bitnexus.cluster.bookkeeping.imports.transfers import Row, staged_record
 from bitnexus.cluster.bookkeeping.recording.report import SHOWN_FAULTS, ImportReport, reading
 from bitnexus.cluster.cli.import_input import Pipe, open_input
+from bitnexus.cluster.cli.import_options import ReadRequest
 from bitnexus.cluster.errors import ExitCode
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from bitnexus.cluster.bookkeeping.imports.entries import Fault
-    from bitnexus.cluster.cli.import_options import ReadRequest
 
 
 class StatementFile(NamedTuple):

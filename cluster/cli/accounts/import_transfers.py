@@ -1,12 +1,10 @@
 """`bitnexus import`: applies the options to each step of an import, and reports the results."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import msgspec
 import typer
@@ -31,9 +29,7 @@ from bitnexus.cluster.cli.node_options import with_options
 from bitnexus.cluster.cli.write_options import SigningOptions
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import open_scratch_file
-
-if TYPE_CHECKING:
-    from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.client.ledger import LedgerClient
 
 
 @with_options(timeout=30.0)

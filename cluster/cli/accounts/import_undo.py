@@ -1,30 +1,25 @@
 """`bitnexus import --undo`: previews and reverses the transfers that an import recorded."""
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict
+from collections.abc import Awaitable, Callable
 from decimal import Decimal
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.bookkeeping.imports.lookups import decline_of, in_batches, read_rights
 from bitnexus.cluster.bookkeeping.imports.transfers import MARK_KEY
 from bitnexus.cluster.bookkeeping.imports.undo import Imported, Target, schedule
 from bitnexus.cluster.bookkeeping.recording.report import SHOWN_FAULTS, ImportReport
+from bitnexus.cluster.cli.import_options import TransfersRequest
+from bitnexus.cluster.cli.write_options import SigningOptions
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import confirm, counted, progress_bar, warn, write_json
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.account_types import Account
 from bitnexus.node.protocol.amounts import EXACT
+from bitnexus.node.protocol.input.operation_lists import OperationList
 from bitnexus.node.protocol.input.signing import keyed_signers
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from bitnexus.cluster.cli.import_options import TransfersRequest
-    from bitnexus.cluster.cli.write_options import SigningOptions
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.input.operation_lists import OperationList
 
 _MEMO: Final = "Import undone"
 _SHOWN_TRANSFERS: Final = 6

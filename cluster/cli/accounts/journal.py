@@ -1,11 +1,9 @@
 """`bitnexus journal`: exports all accounts and transfers for hledger."""
 
-from __future__ import annotations
-
 from contextlib import aclosing, closing
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -20,10 +18,8 @@ from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.files import naming, require_text_suffix
 from bitnexus.cluster.output import counted, print_result, progress_bar, warn
-
-if TYPE_CHECKING:
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import TrialBalance
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.account_types import TrialBalance
 
 
 @with_options(timeout=30.0)

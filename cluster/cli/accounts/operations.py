@@ -1,41 +1,33 @@
 """`bitnexus operations`: records a JSON file of operations, or decides it in a dry run."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext, suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import typer
 
 from bitnexus.cluster.bookkeeping.imports.lookups import for_each
 from bitnexus.cluster.cli.accounts.far_dates import question_dates
-from bitnexus.cluster.cli.node_options import with_options
+from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.write_options import WriteOptions
 from bitnexus.cluster.errors import CommandError, ExitCode, command_error, with_available
 from bitnexus.cluster.files import reading
 from bitnexus.cluster.output import counted, print_line, print_note, print_table, warn, write_json
 from bitnexus.consensus.accounts.operations import Movement, decode_operation
-from bitnexus.node.api.decoding.operation_decoder import read_operations
+from bitnexus.node.api.decoding.operation_decoder import RequestedList, read_operations
 from bitnexus.node.client.errors import BatchError, LedgerClientError
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.account_types import Transfer
+from bitnexus.node.protocol.input.operation_lists import AsyncOperations, Draft
+from bitnexus.node.protocol.operation_results import AnyResult
 from bitnexus.node.protocol.problem_kinds import ProblemError
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
-
-    from bitnexus.cluster.cli.node_options import ClientOptions
-    from bitnexus.node.api.decoding.operation_decoder import RequestedList
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.input.operation_lists import AsyncOperations, Draft
-    from bitnexus.node.protocol.operation_results import AnyResult
-
-_Result = TypeVar("_Result")
 _MAX_FILE_BYTES: Final = 16 << 20
 _STATUS_TIMEOUT_S: Final = 2.0
 
@@ -90,9 +82,9 @@ def operations_command(
     print_results(results, nodes, read.drafts, is_dry_run=is_dry_run)
 
 
-async def submit_after_status(
-    submit: Callable[[LedgerClient], Awaitable[_Result]], nodes: ClientOptions, ledger: LedgerClient
-) -> tuple[_Result, int]:
+async def submit_after_status[Result](
+    submit: Callable[[LedgerClient], Awaitable[Result]], nodes: ClientOptions, ledger: LedgerClient
+) -> tuple[Result, int]:
     """Return the result of `submit`, and a block that was applied before it was sent, or else 0."""
     index = 0
     if not nodes.as_json:

@@ -1,8 +1,6 @@
 """`bitnexus lock-period`."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -21,11 +19,9 @@ from bitnexus.cluster.output import (
     write_json,
 )
 from bitnexus.node.client.errors import LedgerClientError
-
-if TYPE_CHECKING:
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import PeriodLock
-    from bitnexus.node.protocol.input.identifiers import IdSource
+from bitnexus.node.protocol.account_types import PeriodLock
+from bitnexus.node.protocol.input.identifiers import IdSource
+lazy from bitnexus.node.client.ledger import LedgerClient
 
 
 @with_options(timeout=30.0)

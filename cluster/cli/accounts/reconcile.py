@@ -1,24 +1,26 @@
 """`bitnexus reconcile`: reads a bank statement and an account, and reports their differences."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 import typer
 
 from bitnexus.cluster import files
 from bitnexus.cluster.bookkeeping.imports.balances import rounded
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
+from bitnexus.cluster.bookkeeping.imports.tables import Table
 from bitnexus.cluster.bookkeeping.imports.transfers import Row
 from bitnexus.cluster.bookkeeping.reconcile.bookings import flag_second_bookings
+from bitnexus.cluster.bookkeeping.reconcile.candidates import Decisions
 from bitnexus.cluster.bookkeeping.reconcile.decisions import DecisionFile
 from bitnexus.cluster.bookkeeping.reconcile.items import (
     DEFAULT_DAYS,
+    Books,
+    Item,
     Window,
     bank_line,
     date_of,
@@ -27,7 +29,13 @@ from bitnexus.cluster.bookkeeping.reconcile.items import (
     read_distant,
     units,
 )
-from bitnexus.cluster.bookkeeping.reconcile.previous import carry, read_report, with_carried
+from bitnexus.cluster.bookkeeping.reconcile.previous import (
+    Carried,
+    SavedReport,
+    carry,
+    read_report,
+    with_carried,
+)
 from bitnexus.cluster.bookkeeping.reconcile.report import LOOKBACK_DAYS, Report, reconcile
 from bitnexus.cluster.bookkeeping.recording.report import ImportReport, reading
 from bitnexus.cluster.cli.accounts.import_reading import read_statement
@@ -37,14 +45,8 @@ from bitnexus.cluster.cli.import_options import ReadRequest
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import counted, print_note, warn
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.system.files.text import TextFileError
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.bookkeeping.imports.tables import Table
-    from bitnexus.cluster.bookkeeping.reconcile.candidates import Decisions
-    from bitnexus.cluster.bookkeeping.reconcile.items import Books, Item
-    from bitnexus.cluster.bookkeeping.reconcile.previous import Carried, SavedReport
-    from bitnexus.node.client.ledger import LedgerClient
 
 _AMOUNT: Final = re.compile(r"[+-]?[0-9]{1,38}(\.[0-9]{1,38})?")
 

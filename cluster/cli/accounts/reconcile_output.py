@@ -1,21 +1,21 @@
 """Formats a reconciliation as text, JSON, CSV or a workbook, and saves lines for `import`."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from decimal import Decimal
 from itertools import groupby
-from typing import TYPE_CHECKING, BinaryIO, Final
+from pathlib import Path
+from typing import BinaryIO, Final
 
 from bitnexus.cluster.bookkeeping.imports.tables import BOOKING_COLUMNS, IMPORT_COLUMNS
 from bitnexus.cluster.bookkeeping.reconcile.bookings import ManualBookings
-from bitnexus.cluster.bookkeeping.reconcile.items import date_of, total
+from bitnexus.cluster.bookkeeping.reconcile.items import Item, date_of, total
 from bitnexus.cluster.bookkeeping.reconcile.previous import checksum
-from bitnexus.cluster.bookkeeping.reconcile.report import DIFFERENCES
-from bitnexus.cluster.bookkeeping.reports.tables import BYTE_ORDER_MARK, cell_text, csv_line
+from bitnexus.cluster.bookkeeping.reconcile.report import DIFFERENCES, Finding, Report
+from bitnexus.cluster.bookkeeping.reports.tables import BYTE_ORDER_MARK, Cell, cell_text, csv_line
 from bitnexus.cluster.cli.accounts.statement import new_output, writing_workbook
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import (
@@ -27,17 +27,10 @@ from bitnexus.cluster.output import (
     warn,
     write_json,
 )
+from bitnexus.node.protocol.account_types import Statement
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.system.printable import printable
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-    from pathlib import Path
-
-    from bitnexus.cluster.bookkeeping.reconcile.items import Item
-    from bitnexus.cluster.bookkeeping.reconcile.report import Finding, Report
-    from bitnexus.cluster.bookkeeping.reports.tables import Cell
-    from bitnexus.node.protocol.account_types import Statement
+lazy from bitnexus.cluster.bookkeeping.reconcile import workbook
 
 _STEPS: Final = {
     "in_transit_at_end": "in transit at the end",
@@ -312,8 +305,6 @@ class ReportWriter:
         yield cells(status="result", memo=self._verdict())
 
     def _write_workbook(self, stream: BinaryIO, statement: Path) -> None:
-        from bitnexus.cluster.bookkeeping.reconcile import workbook
-
         def rows(*, is_open: bool) -> Iterator[dict[str, Cell]]:
             for number, finding in enumerate(self._findings, 1):
                 if finding.is_open == is_open:

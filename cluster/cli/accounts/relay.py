@@ -1,13 +1,11 @@
 """`bitnexus relay`: posts transfers and account changes to a URL as signed webhooks."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
 from contextlib import aclosing, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import typer
 
@@ -23,11 +21,9 @@ from bitnexus.cluster.relay.webhooks import (
     parse_url,
 )
 from bitnexus.node.client.errors import PositionError
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.system.aio.hangup import on_hangup
 from bitnexus.node.system.files.folder_lock import DataFolderInUseError, DirectoryLock
-
-if TYPE_CHECKING:
-    from bitnexus.node.client.ledger import LedgerClient
 
 SECRET_VARIABLE: Final = "BITNEXUS_WEBHOOK_SECRET"  # noqa: S105 - only its name
 PROXY_VARIABLE: Final = "BITNEXUS_WEBHOOK_PROXY"

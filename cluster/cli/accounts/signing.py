@@ -1,7 +1,5 @@
 """`bitnexus key` and `bitnexus prepared`: signing keys, and the offline approval of a write."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path

@@ -1,17 +1,17 @@
 """`bitnexus statement`: writes the entries of an account, or a user's records."""
 
-from __future__ import annotations
-
 import datetime as dt
 import sys
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, BinaryIO, Final, Literal
+from typing import Annotated, BinaryIO, Final, Literal
 
 import msgspec
 import typer
+lazy from xlsxwriter import Workbook
 
 from bitnexus.cluster.bookkeeping.reports import tables
 from bitnexus.cluster.cli.accounts.accounts import (
@@ -24,24 +24,24 @@ from bitnexus.cluster.cli.accounts.accounts import (
 )
 from bitnexus.cluster.cli.ledger_values import MAX_PAGE, has_account
 from bitnexus.cluster.cli.node_options import ClientOptions, FilterOptions, with_options
+from bitnexus.cluster.cli.proof_report import OnEntry
 from bitnexus.cluster.cli.trust_options import TrustOptions
 from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
 from bitnexus.cluster.output import TextTable, counted, print_line, print_note
 from bitnexus.node.protocol.account_types import Statement, StatementRow, encode_exact
 from bitnexus.node.protocol.input.times import parse_moment, parse_zone, time_text
 from bitnexus.node.system.printable import printable
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator, Sequence
-
-    from xlsxwriter import Workbook
-
-    from bitnexus.cluster.bookkeeping.reports.workbook import Sheet
-    from bitnexus.cluster.cli.proof_report import OnEntry
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.proofs.policy import Policy
-    from bitnexus.node.proofs.statements import ProvedStatement
-    from bitnexus.node.protocol.shapes import HistoryItem
+lazy from bitnexus.cluster.bookkeeping.reports.workbook import (
+    EXACT_DIGITS,
+    Sheet,
+    WorkbookLimitError,
+    add_table,
+    new_workbook,
+)
+lazy from bitnexus.node.client.ledger import LedgerClient
+lazy from bitnexus.node.proofs.policy import Policy
+lazy from bitnexus.node.proofs.statements import ProvedStatement
+lazy from bitnexus.node.protocol.shapes import HistoryItem
 
 Format = Literal["table", "csv", "xlsx"]
 OutputOption = Annotated[
@@ -347,8 +347,6 @@ async def write_file(
         async for row in rows:
             stream.write(tables.csv_line(row))
         return
-    from bitnexus.cluster.bookkeeping.reports.workbook import add_table
-
     with writing_workbook(stream) as (book, sheets):
         sheets.append(sheet := add_table(book, columns, sheet_name))
         async for row in rows:
@@ -358,12 +356,6 @@ async def write_file(
 @contextmanager
 def writing_workbook(stream: BinaryIO) -> Iterator[tuple[Workbook, list[Sheet]]]:
     """Yield a new workbook, and a list to which the caller adds its sheets. Raises CommandError."""
-    from bitnexus.cluster.bookkeeping.reports.workbook import (
-        EXACT_DIGITS,
-        WorkbookLimitError,
-        new_workbook,
-    )
-
     sheets: list[Sheet] = []
     with exit_on(WorkbookLimitError, code=ExitCode.USAGE), new_workbook(stream) as book:
         yield book, sheets

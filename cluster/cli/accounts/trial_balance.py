@@ -1,9 +1,9 @@
 """`bitnexus trial-balance`."""
 
-from __future__ import annotations
-
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Final
+from pathlib import Path
+from typing import Annotated, Final
 
 import msgspec
 import typer
@@ -27,13 +27,8 @@ from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
 from bitnexus.cluster.output import counted, print_line, print_table, warn, write_json
 from bitnexus.node.protocol.input.account_patterns import AccountPattern
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
-    from pathlib import Path
-
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.tree_types import TreePage
+from bitnexus.node.protocol.tree_types import TreePage
+lazy from bitnexus.node.client.ledger import LedgerClient
 
 _PERIOD_FIELDS: Final = ("opening", "money_in", "money_out", "balance")
 

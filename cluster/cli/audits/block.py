@@ -1,9 +1,7 @@
 """`bitnexus block`: shows a committed block."""
 
-from __future__ import annotations
-
 import re
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import msgspec
 import typer
@@ -19,10 +17,7 @@ from bitnexus.cluster.output import (
     print_table,
     write_json,
 )
-
-if TYPE_CHECKING:
-    from bitnexus.node.protocol.shapes import BlockDetail
-
+lazy from bitnexus.node.protocol.shapes import BlockDetail
 
 _LATEST: Final = "latest"
 _SHOWN_OF_BLOCK: Final = (

@@ -1,12 +1,11 @@
 """`bitnexus export`: copies the committed chain to a file."""
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, Literal
+from typing import Annotated, Final, Literal
 
 import typer
 
@@ -31,12 +30,8 @@ from bitnexus.node.client.errors import LedgerClientError, UnavailableError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import ConfigError, load_config
 from bitnexus.node.keys.identity import IdentityError, load_identity
+from bitnexus.node.protocol.shapes import BlockDetail
 from bitnexus.storage.paths import is_file
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from bitnexus.node.protocol.shapes import BlockDetail
 
 _AHEAD: Final = 16
 """The number of blocks that are requested concurrently."""

@@ -3,15 +3,13 @@
 The membership is verified starting from the cluster id, so no node has to be trusted.
 """
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass
 from difflib import get_close_matches
 from hashlib import sha256
 from io import BytesIO
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 from uuid import UUID
 
 import msgspec
@@ -23,6 +21,7 @@ from bitnexus.cluster.cli.ledger_values import parse_id
 from bitnexus.cluster.cli.node_options import ClientOptions, JsonOption, with_options
 from bitnexus.cluster.cli.proof_report import (
     AllowOption,
+    OnEntry,
     allowed_outcomes,
     disclosure_text,
     print_trust,
@@ -45,20 +44,23 @@ from bitnexus.node.proofs.anchor import is_truncated
 from bitnexus.node.proofs.decisions import OUTCOMES, ProvedDecision, verify_decision
 from bitnexus.node.proofs.errors import PaymentError, PolicyError
 from bitnexus.node.proofs.payments import verify_payment
+from bitnexus.node.proofs.policy import Policy
 from bitnexus.node.proofs.shapes import DECISION_FORMATS, STATEMENT_FORMATS
 from bitnexus.node.proofs.signed_head import MAX_NOTE_BYTES
 from bitnexus.node.proofs.statements import ProvedStatement, verify_statement
-from bitnexus.node.proofs.verify import MAX_PROOF_BYTES, ProofError, format_of, verify_proof
+from bitnexus.node.proofs.verify import (
+    MAX_PROOF_BYTES,
+    ProofError,
+    ProvedTransaction,
+    format_of,
+    verify_proof,
+)
 from bitnexus.node.protocol.public_keys import to_public_key
 from bitnexus.node.system.files.text import decode_text
 from bitnexus.node.system.printable import printable
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.cli.proof_report import OnEntry
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.proofs.policy import Policy
-    from bitnexus.node.proofs.verify import ProvedTransaction
+lazy from bitnexus.node.api.handlers.explorer import make_checker
+lazy from bitnexus.node.client.ledger import LedgerClient
 
 _GET: Final = "get"
 _NO_AUTHOR: Final = (
@@ -293,8 +295,6 @@ def checker(
 
     Nodes of this version serve an identical file. Compare the SHA-256 to check a downloaded copy.
     """
-    from bitnexus.node.api.handlers.explorer import make_checker
-
     page = make_checker()
     keep_file(file, page)
     digest = sha256(page).hexdigest()

@@ -3,15 +3,14 @@
 Verification stops at the first failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import typer
 
@@ -48,6 +47,7 @@ from bitnexus.cluster.offline.repository_source import audit_repository, content
 from bitnexus.cluster.offline.restore import open_backup
 from bitnexus.cluster.output import counted, print_line, print_table, progress_bar, write_json
 from bitnexus.consensus.membership.changes import ChangeKind
+from bitnexus.consensus.membership.members import Genesis
 from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.config import (
     CHAIN_DIRECTORY,
@@ -70,11 +70,9 @@ from bitnexus.storage.errors import (
     StoreMissingError,
 )
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.membership.members import Genesis
+lazy from bitnexus.cluster.offline.postgres_tail import ExtendedChain
+lazy from bitnexus.storage.postgres.checkpoint import CheckpointStore
+lazy from bitnexus.storage.postgres.compare import compare
 
 _NUMBERS: Final = "blocks transactions"
 VerifiedRepositoryOption = Annotated[
@@ -331,10 +329,6 @@ def _verify_index(chain: ChainStore, data_dir: Path) -> VerifyResult:
 
 
 async def _verify_postgres(chain: ChainStore, dsn: str) -> VerifyResult:
-    from bitnexus.cluster.offline.postgres_tail import ExtendedChain
-    from bitnexus.storage.postgres.checkpoint import CheckpointStore
-    from bitnexus.storage.postgres.compare import compare
-
     result = partial(VerifyResult, subject="postgres", where="PostgreSQL")
     with postgres_errors():
         async with await CheckpointStore.connect(dsn, cluster_id=chain.cluster_id) as store:

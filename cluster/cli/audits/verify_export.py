@@ -1,21 +1,14 @@
 """`bitnexus verify --export`: checks an export against its proof, offline."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 from bitnexus.cluster.cli.audits.verify_result import VerifyResult
 from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.cluster.offline.audit import AuditFailure
-from bitnexus.cluster.offline.export_audit import ExportFaultError, audit_export
+from bitnexus.cluster.offline.export_audit import ExportFaultError, ProvedExport, audit_export
 from bitnexus.cluster.offline.export_proof import ExportProofError, proof_path
 from bitnexus.cluster.output import progress_bar
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from bitnexus.cluster.offline.export_audit import ProvedExport
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

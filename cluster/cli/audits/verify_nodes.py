@@ -3,24 +3,19 @@
 The canonical bytes, hashes, roots and signatures are recomputed from the JSON responses.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import Final
 
 from bitnexus.cluster.calls import open_client
 from bitnexus.cluster.cli.audits.verify_result import VerifyResult
 from bitnexus.cluster.offline.audit import AuditFailure, ChainAuditor, check_served_block
 from bitnexus.cluster.output import progress_bar
+from bitnexus.consensus.membership.members import Genesis
 from bitnexus.node.client.errors import AccessError, NotFoundError, RejectedError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.client.policy.urls import hide_passwords
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Sequence
-
-    from bitnexus.consensus.membership.members import Genesis
-    from bitnexus.node.protocol.shapes import BlockDetail
+from bitnexus.node.protocol.shapes import BlockDetail
 
 _AHEAD: Final = 16
 """The number of blocks that are requested concurrently."""

@@ -1,17 +1,10 @@
 """The result of `bitnexus verify` for one subject, and the loop that computes it from an audit."""
 
-from __future__ import annotations
-
+from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
-from bitnexus.cluster.offline.audit import AuditFailure, MemberChange
+from bitnexus.cluster.offline.audit import AuditFailure, MemberChange, Step
 from bitnexus.cluster.output import progress_bar
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from bitnexus.cluster.offline.audit import Step
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,13 +1,12 @@
 """`bitnexus witness`: runs an auditor's witness, and verifies the evidence of a fork."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import signal
+import socket
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import typer
 import uvloop
@@ -35,10 +34,6 @@ from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.files.staged import staged_directory
 from bitnexus.node.system.log import configure_log
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    import socket
-
 
 DEFAULT_ADDRESS: Final = "127.0.0.1:7380"
 

@@ -1,11 +1,9 @@
 """`bitnexus backup`: copies the committed chain to a full backup or to a backup repository."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -25,6 +23,7 @@ from bitnexus.cluster.offline.chain_builder import ChainRefusedError, roster_of
 from bitnexus.cluster.offline.force_recovery import NO_RECOVERY_KEY
 from bitnexus.cluster.offline.freshness import require_current, wait_until_current
 from bitnexus.cluster.output import counted, print_result, progress_bar, warn
+from bitnexus.consensus.block import Block
 from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.config import CHAIN_DIRECTORY, load_config
 from bitnexus.node.recovery.repository.check import CheckResult, RepositoryCheck, require_new
@@ -32,10 +31,7 @@ from bitnexus.node.recovery.repository.repository import Repository, open_reposi
 from bitnexus.node.recovery.repository.writer import append_blocks, newest_block
 from bitnexus.node.system.files.chain_origin import is_copy
 from bitnexus.node.system.files.staged import require_empty_directory
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.block import Block
-    from bitnexus.storage.chain.store import ChainStore
+from bitnexus.storage.chain.store import ChainStore
 
 
 def backup_command(

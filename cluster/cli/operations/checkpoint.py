@@ -1,7 +1,5 @@
 """`bitnexus checkpoint`: prepares the PostgreSQL tables, and restores a node from them."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import asdict
 from typing import Annotated

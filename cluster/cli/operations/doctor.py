@@ -4,20 +4,19 @@ It changes nothing and contacts only the node itself. It reuses the node's own c
 report the same problems.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import resource
 import statistics
 import time
 from collections import Counter
+from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 from dataclasses import asdict, dataclass
 from enum import StrEnum, unique
 from http import HTTPStatus
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import msgspec
 import typer
@@ -38,19 +37,20 @@ from bitnexus.node.api.http.credentials import read_clients
 from bitnexus.node.api.http.listener import ListenError, listen
 from bitnexus.node.api.http.tls import tls_context
 from bitnexus.node.client.environment import TOKEN_VARIABLE, check_token, environment_token
-from bitnexus.node.config import NODE_FILE, ConfigError, load_config, split_address
+from bitnexus.node.config import NODE_FILE, ConfigError, NodeConfig, load_config, split_address
 from bitnexus.node.index.stored import open_index
-from bitnexus.node.keys.access import STRICT_IDS, format_time
+from bitnexus.node.keys.access import STRICT_IDS, ApiClient, format_time
 from bitnexus.node.keys.chain_tokens import TOKENS_FORMAT
 from bitnexus.node.keys.file_modes import open_files
 from bitnexus.node.keys.identity import IdentityError, is_unused
 from bitnexus.node.peers.disk_ids import saved_refusal
 from bitnexus.node.peers.http_place import is_unspecified
 from bitnexus.node.protocol.input.times import time_text
+from bitnexus.node.protocol.outcomes import LostChainError
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.shapes import Cluster, Problem
 from bitnexus.node.protocol.token_types import TOKENS_PATH, ApiToken, TokenPage
-from bitnexus.node.recovery.bootstrap import load_bootstrap, lost_chain
+from bitnexus.node.recovery.bootstrap import Bootstrap, load_bootstrap, lost_chain
 from bitnexus.node.runtime.monitors.certificate_alarm import (
     DAY_S,
     certificate_alarm,
@@ -65,14 +65,6 @@ from bitnexus.storage.lmdb.environment import has_environment
 from bitnexus.storage.lmdb.free_space import free_bytes_at
 from bitnexus.storage.paths import exists, in_subdirectories
 from bitnexus.storage.sorted_runs.runs import DEFAULT_FILTER_BYTES
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.keys.access import ApiClient
-    from bitnexus.node.protocol.outcomes import LostChainError
-    from bitnexus.node.recovery.bootstrap import Bootstrap
 
 PROBES: Final = 11
 SLOW_SYNC_US: Final = 20_000

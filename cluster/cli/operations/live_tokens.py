@@ -1,12 +1,11 @@
 """`bitnexus token issue`, `revoke` and `list --live`: manage the tokens of a running cluster."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Annotated
+from collections.abc import Awaitable, Callable
+from typing import Annotated
 
 import typer
 
-from bitnexus.cluster.cli.node_options import ClientOptions, Value, with_options
+from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.operations.token_options import (
     AnyIdOption,
     BookingDaysOption,
@@ -21,11 +20,7 @@ from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import print_result, print_table, warn, write_json
 from bitnexus.node.client.environment import TOKEN_VARIABLE
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX, ApiToken, TokenEvent
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from bitnexus.node.client.ledger import LedgerClient
+lazy from bitnexus.node.client.ledger import LedgerClient
 
 
 @with_options()
@@ -142,7 +137,7 @@ def list_live(nodes: ClientOptions, *, includes_ended: bool, is_local: bool) -> 
     print_table(("client", "status", "may", "users", "expires", "issued", "revoked"), rows)
 
 
-def _change(nodes: ClientOptions, work: Callable[[LedgerClient], Awaitable[Value]]) -> Value:
+def _change[Value](nodes: ClientOptions, work: Callable[[LedgerClient], Awaitable[Value]]) -> Value:
     """Make a change. The usual advice for an unknown outcome concerns members, so omit it."""
     try:
         return nodes.call(work)

@@ -4,30 +4,23 @@ Only the leader's committed state counts. A follower may lag, and every node lis
 change as soon as it has the block, although a new leader may still discard that block.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
-from typing import TYPE_CHECKING, Final, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import Final
 
+from bitnexus.cluster.cli.node_options import ClientOptions
 from bitnexus.cluster.cli.operations.status import take_snapshot
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.members import POLL_S
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from bitnexus.cluster.cli.node_options import ClientOptions
-    from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.shapes import Cluster
-
-Result = TypeVar("Result")
+from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.shapes import Cluster
 
 _SNAPSHOT_TIMEOUT_S: Final = 8.0
 """Limits the delay that a dead member causes, which is a quarter of this time."""
 
 
-def change_unless(
+def change_unless[Result](
     is_done: Callable[[Cluster], bool],
     make: Callable[[LedgerClient], Awaitable[Result]],
     nodes: ClientOptions,

@@ -3,19 +3,20 @@
 One URL is enough, because any node lists the other members.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from http import HTTPStatus
 from time import monotonic
-from typing import TYPE_CHECKING, Annotated, Final, NoReturn
+from typing import Annotated, Final, NoReturn
 
 import typer
+lazy from rich.live import Live
+lazy from rich.text import Text
 
 from bitnexus.cluster.calls import open_client
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
@@ -35,7 +36,7 @@ from bitnexus.node.client.errors import (
     UnavailableError,
 )
 from bitnexus.node.client.policy.cluster_pin import ClusterPin
-from bitnexus.node.client.policy.messages import Request, RequestError
+from bitnexus.node.client.policy.messages import Request, RequestError, Response
 from bitnexus.node.client.policy.outcomes import kind_of, problem_of
 from bitnexus.node.client.policy.urls import hide_passwords, origin_of
 from bitnexus.node.client.transport.asyncio_driver import AsyncioDriver
@@ -44,13 +45,8 @@ from bitnexus.node.client.transport.http_transport import HttpTransport
 from bitnexus.node.config import join_address, url_of
 from bitnexus.node.peers.history_probe import fetch_history
 from bitnexus.node.protocol.problem_kinds import ProblemKind
-from bitnexus.node.protocol.shapes import Verdict
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
-
-    from bitnexus.node.client.policy.messages import Response
-    from bitnexus.node.protocol.shapes import Checkpoint, Cluster, MemberState
+from bitnexus.node.protocol.shapes import Checkpoint, Cluster, MemberState, Verdict
+lazy from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 
 WATCH_S: Final = 1.0
 ROUNDS: Final = 3
@@ -299,8 +295,6 @@ def status_command(
 
 def format_advice(cluster: Cluster) -> str | None:
     """Describe the chain's format and the members' formats, unless they are all the newest."""
-    from bitnexus.consensus.block import MAX_CHAIN_FORMAT
-
     accepted = {one.name: one.max_chain_format for one in cluster.members if one.max_chain_format}
     if {cluster.chain_format, *accepted.values()} == {MAX_CHAIN_FORMAT}:
         return None
@@ -557,9 +551,6 @@ def _display(*, as_json: bool) -> Iterator[Callable[[StatusSnapshot | CommandErr
     if as_json or not sys.stdout.isatty():
         yield partial(_show_below, as_json=as_json)
         return
-    from rich.live import Live
-    from rich.text import Text
-
     with Live(auto_refresh=False) as live:
 
         def show_in_place(seen: StatusSnapshot | CommandError) -> None:

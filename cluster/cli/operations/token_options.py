@@ -1,7 +1,5 @@
 """The options that describe a new token, for the access file or for the chain."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 from typing import Annotated

@@ -1,7 +1,5 @@
 """`bitnexus node adopt`: compares another member's files with the cluster, and adopts them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

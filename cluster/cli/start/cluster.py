@@ -1,7 +1,5 @@
 """The `bitnexus cluster` commands that change a running cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,11 +1,10 @@
 """The `bitnexus cluster` commands that create the directories and certificates of nodes."""
 
-from __future__ import annotations
-
 import tempfile
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -44,15 +43,10 @@ from bitnexus.cluster.new.settings import INDIRECT_PREFIXES, inherited_settings
 from bitnexus.cluster.new.tokens import access_for_new_node
 from bitnexus.cluster.offline.restore import open_source
 from bitnexus.cluster.output import print_line, print_result, warn, write_json
+from bitnexus.consensus.membership.members import Member
 from bitnexus.node.config import NODE_FILE, is_loopback, split_bucket
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 from bitnexus.storage.postgres.connection import ConnectionStringError, parameters_of
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.membership.members import Member
-
 
 DirectoryArgument = Annotated[
     Path,

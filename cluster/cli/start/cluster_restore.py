@@ -1,7 +1,5 @@
 """`bitnexus cluster restore`: continues a lost cluster from a backup and its recovery key."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated

@@ -3,27 +3,22 @@
 The scripts are static. They only compare the typed words, never execute them, and contact no node.
 """
 
-from __future__ import annotations
-
 import os
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
 from enum import Enum
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple, get_args, get_origin
+from typing import Annotated, Literal, NamedTuple, get_args, get_origin
 
 import typer
+from typer._click import Command
 
 from bitnexus.cluster.cli.node_options import JsonOption
 from bitnexus.cluster.output import write_json
 from bitnexus.node import VERSION
 from bitnexus.node.system.files.staged import write_atomically
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from typer._click import Command
 
 
 class _Word(NamedTuple):

@@ -1,7 +1,5 @@
 """`bitnexus kubernetes`: operates a release of the Helm chart through `kubectl`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Annotated
 

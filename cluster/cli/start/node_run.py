@@ -1,7 +1,5 @@
 """`bitnexus node run`. It is separate from `run`, which a node also imports without typer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

@@ -1,16 +1,16 @@
 """`bitnexus node recover --unsafe`: plans a forced recovery, and performs it with `--yes`."""
 
-from __future__ import annotations
-
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import typer
 
 from bitnexus.cluster.cli.node_options import LOCATION, JsonOption, UntilOption
 from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.cluster.offline.restore import open_source
+from bitnexus.cluster.offline.tail import Span
 from bitnexus.cluster.output import print_line, write_json
 from bitnexus.cluster.recovery.copies import span_text
 from bitnexus.cluster.recovery.procedure import (
@@ -22,11 +22,6 @@ from bitnexus.cluster.recovery.procedure import (
 from bitnexus.cluster.recovery.tokens import RecoveredTokens
 from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.cluster.offline.tail import Span
 
 InsistOption = Annotated[
     bool,

@@ -5,13 +5,11 @@ modification times of its stores show progress during that time, and while the n
 A page check updates those times too (`storage.lmdb.progress`).
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import msgspec
 import typer
@@ -20,11 +18,8 @@ from bitnexus.cluster.cli.node_options import JsonOption
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.local_node import NoResponseError, get
 from bitnexus.cluster.output import print_result
-from bitnexus.node.config import load_config
+from bitnexus.node.config import NodeConfig, load_config
 from bitnexus.node.protocol.shapes import Problem
-
-if TYPE_CHECKING:
-    from bitnexus.node.config import NodeConfig
 
 POLL_S: Final = 0.25
 _REQUEST_TIMEOUT_S: Final = 2.0

@@ -3,18 +3,17 @@
 Results go to stdout, progress to stderr.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from bitnexus.cluster.bench.figures import (
     COPY_WORKLOADS,
     BenchError,
+    Result,
     Workload,
     read_result,
     write_result,
@@ -34,9 +33,6 @@ from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up, exit_on
 from bitnexus.cluster.local.process import raise_file_limit
 from bitnexus.cluster.output import write_json
 from bitnexus.node.client.environment import clear_pins
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.bench.figures import Result
 
 bench_app = typer.Typer(cls=OneLineGroup, invoke_without_command=True)
 

@@ -3,8 +3,6 @@
 The first Ctrl-C stops a run gracefully. The second kills the remaining processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import resource
@@ -14,7 +12,7 @@ import sys
 from dataclasses import dataclass
 from itertools import chain, count
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, Literal, get_args
+from typing import Annotated, Final, Literal, get_args
 
 import msgspec
 import typer
@@ -28,6 +26,7 @@ from rich.text import Text
 from bitnexus.cluster.chaos.checks.judge import Verdict, judge
 from bitnexus.cluster.chaos.faults import netns
 from bitnexus.cluster.chaos.history import HistoryError, HistoryReader, Outcome
+from bitnexus.cluster.chaos.journal import Journal
 from bitnexus.cluster.chaos.kinds import POSTGRES_FAULTS, PRELOAD_FAULTS, FaultKind
 from bitnexus.cluster.chaos.reports.report import write_report
 from bitnexus.cluster.chaos.reports.timeline import gather
@@ -62,10 +61,6 @@ from bitnexus.node.client.environment import clear_pins
 from bitnexus.node.system.files.staged import names_in
 from bitnexus.node.system.standard_streams import discard_closed_output
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.chaos.journal import Journal
-
 
 REPORT_FILE: Final = "report.html"
 _REFRESH_S: Final = 0.25

@@ -4,14 +4,13 @@ Results go to stdout, progress to stderr. The first failing walk and the first f
 are minimized at once, and their traces are written to text files.
 """
 
-from __future__ import annotations
-
 import secrets
 import shlex
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import Annotated, Any, Literal
 
 import typer
 
@@ -39,9 +38,6 @@ from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, PROFILES, Scen
 from bitnexus.cluster.simulation.plans import from_file, from_seed
 from bitnexus.cluster.simulation.walks.search import FailedWalk, shrink_walk
 from bitnexus.cluster.simulation.world import Result, simulate
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
 
 SECONDS_PER_MINUTE = 60
 NO_FAULTS = "none"

@@ -3,25 +3,19 @@
 Members have one-letter names, in the order of their public keys.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterable
 from functools import cache
 from hashlib import sha256
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from nacl.signing import SigningKey
 
-from bitnexus.consensus.block import Sealer, encode_transaction
+from bitnexus.consensus.block import Block, Sealer, encode_transaction
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
+from bitnexus.consensus.messages import MemberId
+from bitnexus.consensus.ready import HardState, Save
 from bitnexus.storage.chain.memory import MemoryChain
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.consensus.ready import HardState, Save
 
 NAMES: Final = "abcdefghi"
 

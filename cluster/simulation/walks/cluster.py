@@ -11,14 +11,13 @@ message is sent before its state is durable, and a committed block is durable on
 never changes.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from operator import attrgetter
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.simulation.walks.chains import (
     DurableChain,
@@ -28,24 +27,23 @@ from bitnexus.cluster.simulation.walks.chains import (
     name_of,
     sealer_of,
 )
-from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, Envelope, describe
+from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, Delays, Envelope, describe
 from bitnexus.cluster.simulation.walks.host import Host, Space, describe_save
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.invariants import Snapshot, check_cluster, check_state, check_step
+from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.log import WINDOW_BLOCKS
-from bitnexus.consensus.membership.changes import Change
-from bitnexus.consensus.messages import AppendReply, BlocksReply, RaftMessage, encode_message
+from bitnexus.consensus.membership.changes import Change, ChangeKind
+from bitnexus.consensus.messages import (
+    AnyMessage,
+    AppendReply,
+    BlocksReply,
+    MemberId,
+    RaftMessage,
+    encode_message,
+)
 from bitnexus.consensus.raft import Raft
-from bitnexus.consensus.ready import NEVER_US, HardState, Role
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
-    from bitnexus.cluster.simulation.walks.delivery import Delays
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.leadership import RaftConfig
-    from bitnexus.consensus.membership.changes import ChangeKind
-    from bitnexus.consensus.messages import AnyMessage, MemberId
-    from bitnexus.consensus.ready import Ready
+from bitnexus.consensus.ready import NEVER_US, HardState, Ready, Role
 
 WALL_US: Final = 1_700_000_000_000_000
 STUCK: Final = 20_000

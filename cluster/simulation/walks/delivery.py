@@ -1,15 +1,10 @@
 """Messages in flight between Raft cores: their delays and their text form."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.block import decode_block
-from bitnexus.consensus.messages import decode_message
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.messages import AnyMessage
+from bitnexus.consensus.messages import AnyMessage, decode_message
 
 MILLISECOND_US: Final = 1_000
 SECOND_US: Final = 1_000 * MILLISECOND_US

@@ -4,31 +4,26 @@ A member may send only state that survives a crash, and a confirmed read must in
 commit.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import StrEnum, unique
-from typing import TYPE_CHECKING
 
-from bitnexus.cluster.simulation.walks.chains import member_id, name_of
+from bitnexus.cluster.simulation.walks.chains import DurableChain, member_id, name_of
 from bitnexus.cluster.simulation.walks.delivery import describe
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.membership.changes import may_use_reserve
+from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.messages import (
     AppendReply,
+    MemberId,
     PreVoteReply,
     PreVoteRequest,
+    RaftMessage,
     VoteReply,
     VoteRequest,
 )
+from bitnexus.consensus.raft import Raft
+from bitnexus.consensus.ready import Save
 from bitnexus.node.member.peer_discovery import find_members
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.simulation.walks.chains import DurableChain
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.consensus.messages import MemberId, RaftMessage
-    from bitnexus.consensus.raft import Raft
-    from bitnexus.consensus.ready import Save
 
 
 @unique

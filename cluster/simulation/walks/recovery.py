@@ -6,24 +6,18 @@ as the loss of its leader. To *serve* is to agree on a leader and a head without
 confirm a read at each member, and then to apply a new block at each member.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from itertools import permutations
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.simulation.stuck import describe_raft
 from bitnexus.cluster.simulation.walks.chains import member_id, name_of
 from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US, Delays
 from bitnexus.cluster.simulation.walks.host import Space
+from bitnexus.cluster.simulation.walks.walk import Walk
 from bitnexus.consensus.elections import LEARNER_TIMEOUT_FACTOR
-from bitnexus.consensus.membership.changes import ChangeError, ChangeKind
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.cluster.simulation.walks.walk import Walk
-    from bitnexus.consensus.membership.changes import Membership
-    from bitnexus.consensus.raft import Raft
+from bitnexus.consensus.membership.changes import ChangeError, ChangeKind, Membership
+from bitnexus.consensus.raft import Raft
 
 PROGRESS_S: Final = 5
 _POLL_US: Final = 50 * MILLISECOND_US

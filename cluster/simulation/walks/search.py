@@ -1,24 +1,19 @@
 """Runs the walks of a seed, and minimizes a walk that fails."""
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.cluster.bench.timings import no_collection
+from bitnexus.cluster.simulation.faults import SimulatedFault
 from bitnexus.cluster.simulation.known_signatures import remember_signatures
 from bitnexus.cluster.simulation.walks.recovery import Recovery
 from bitnexus.cluster.simulation.walks.short import ShortWalk
 from bitnexus.cluster.simulation.walks.timed import TimedWalk
 from bitnexus.cluster.simulation.walks.untimed import UntimedWalk
+from bitnexus.cluster.simulation.walks.walk import Walk
 from bitnexus.cluster.simulation.world import FAILURES
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.cluster.simulation.faults import SimulatedFault
-    from bitnexus.cluster.simulation.walks.walk import Walk
 
 _LONG_WALKS: Final = (UntimedWalk, TimedWalk, UntimedWalk, TimedWalk, UntimedWalk)
 WALKS: Final[tuple[type[Walk], ...]] = (*_LONG_WALKS, *[ShortWalk] * len(_LONG_WALKS))

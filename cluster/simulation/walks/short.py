@@ -4,17 +4,13 @@ Liveness is checked only in the state in which a walk ends. A long walk passes t
 in which a majority could stall, but its later steps repair them.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from bitnexus.cluster.simulation.walks.chains import NAMES
 from bitnexus.cluster.simulation.walks.delivery import SECOND_US
 from bitnexus.cluster.simulation.walks.untimed import UntimedWalk
 from bitnexus.consensus.membership.changes import ChangeKind
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _SETTLE_US: Final = 5 * SECOND_US
 _MISSED_CHANGES: Final = 4

@@ -1,15 +1,11 @@
 """A walk in virtual time, with plausible delays, losses, partitions and slow saves."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from bitnexus.cluster.simulation.faults import SimulatedFault
 from bitnexus.cluster.simulation.walks.delivery import MILLISECOND_US, SECOND_US, Delays
 from bitnexus.cluster.simulation.walks.walk import Walk
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _MAX_BURST: Final = 40
 """More blocks than a leader may have in flight to one follower."""

@@ -5,16 +5,12 @@ any member or fire any timeout. Elections follow each other so closely that logs
 repeatedly, as in figure 8 of the Raft paper, while the membership changes too.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, ClassVar, Final
+from collections.abc import Callable
+from typing import ClassVar, Final
 
 from bitnexus.cluster.simulation.faults import SimulatedFault
 from bitnexus.cluster.simulation.walks.chains import member_id
 from bitnexus.cluster.simulation.walks.walk import Walk
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _MAX_IN_FLIGHT: Final = 40
 _MAX_ROUNDS: Final = 8

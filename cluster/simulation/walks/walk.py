@@ -1,10 +1,9 @@
 """The cluster of a walk, and the requests and faults that all walks choose from."""
 
-from __future__ import annotations
-
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from random import Random
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import ClassVar, Final
 
 import msgspec
 
@@ -19,9 +18,6 @@ from bitnexus.consensus.log import WINDOW_BLOCKS
 from bitnexus.consensus.membership.changes import ChangeError, ChangeKind
 from bitnexus.consensus.messages import Append, BlocksReply, encode_message
 from bitnexus.consensus.ready import Role
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
 
 _SPARES: Final = 3
 _CHANGES: Final = (*[ChangeKind.ADD, ChangeKind.PROMOTE] * 2, ChangeKind.REMOVE)

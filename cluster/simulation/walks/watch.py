@@ -3,26 +3,20 @@
 These checks need honest members. Scripted tests, which forge messages, do not use them.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from bitnexus.cluster.simulation.walks.chains import NAMES, member_id, name_of
+from bitnexus.cluster.simulation.walks.cluster import RaftCluster
+from bitnexus.cluster.simulation.walks.host import Host
+from bitnexus.consensus.leadership import Leadership
+from bitnexus.consensus.log import Log
 from bitnexus.consensus.membership.changes import (
     Change,
     ChangeKind,
     is_membership_change,
     recorded_change,
 )
+from bitnexus.consensus.messages import MemberId
+from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.ready import Role
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.simulation.walks.cluster import RaftCluster
-    from bitnexus.cluster.simulation.walks.host import Host
-    from bitnexus.consensus.leadership import Leadership
-    from bitnexus.consensus.log import Log
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.consensus.raft import Raft
 
 
 class Watch:

@@ -20,7 +20,7 @@ CREATE TABLE IF NOT EXISTS payouts (id TEXT PRIMARY KEY, seller INT, amount TEXT
 """
 DAY_S = 86_400
 log = logging.getLogger(__name__)
-Statement = tuple[str, tuple[object, ...]]
+type Statement = tuple[str, tuple[object, ...]]
 
 
 class Deposit(msgspec.Struct, tag="deposit"):

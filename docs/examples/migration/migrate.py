@@ -15,8 +15,8 @@ from bitnexus import Ledger, Operations, Transfer, id_to_uuid
 
 getcontext().prec = 100  # the default precision would round to 28 digits
 
-Database = psycopg.Connection[Any]
-Row = Any
+type Database = psycopg.Connection[Any]
+type Row = Any
 BATCH_ROWS = 500
 SETUP = """
 CREATE SCHEMA migration;

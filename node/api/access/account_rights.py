@@ -4,12 +4,11 @@ A scoped token may open, change and debit only the accounts in its scope, and ma
 account. A rejection is the same whether or not the other account, transfer or id exists.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, date, datetime
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -24,38 +23,34 @@ from bitnexus.consensus.accounts.operations import (
     LockPeriod,
     Movement,
     Open,
+    Operation,
     Reverse,
+    Terms,
     TransferTerms,
     Update,
     decode_operation,
     required_format,
 )
-from bitnexus.consensus.accounts.parties import owners_of, parties_of
+from bitnexus.consensus.accounts.parties import Parties, owners_of, parties_of
 from bitnexus.consensus.accounts.results import Decision, decode_decision
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.api.access.authorization import derived_id_error, is_in_scope
+from bitnexus.node.api.decoding.fast_decoder import Requested
 from bitnexus.node.api.messages.problems import (
     ProblemError,
     ProblemKind,
     error_problem,
     fault_error,
 )
+from bitnexus.node.keys.access import ApiClient, Users
 from bitnexus.node.protocol.input.operation_lists import items_of
 from bitnexus.node.protocol.input.references import is_uuid8
 from bitnexus.node.protocol.outcomes import ChainFormatError
 from bitnexus.node.protocol.rights import Right
+from bitnexus.node.protocol.shapes import Problem
 from bitnexus.node.runtime.lock_order import LockOrder, reopen_advice
+from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.write_budget import WriteBudget
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
-
-    from bitnexus.consensus.accounts.operations import Operation, Terms
-    from bitnexus.consensus.accounts.parties import Parties
-    from bitnexus.node.api.decoding.fast_decoder import Requested
-    from bitnexus.node.keys.access import ApiClient, Users
-    from bitnexus.node.protocol.shapes import Problem
-    from bitnexus.node.runtime.node import Node
 
 _REJECTION_BYTES: Final = 2048
 """The share of a step of `WriteBudget` that a rejection takes."""

@@ -4,24 +4,20 @@ A token can be scoped to specific users. A route either enforces the scope with 
 rejects scoped tokens.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.block import transaction_ids
+from bitnexus.node.api.decoding.transaction_decoder import SubmitBody
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error, make_problem
+from bitnexus.node.api.messages.request import ApiRequest
 from bitnexus.node.keys.access import ApiClient, Users
 from bitnexus.node.protocol.input.references import id_of_reference, is_uuid8
 from bitnexus.node.protocol.outcomes import ReceiptStatus, TransactionState
+from bitnexus.node.runtime.node import Node
+from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 from bitnexus.storage.index.recent import user_of
-
-if TYPE_CHECKING:
-    from bitnexus.node.api.decoding.transaction_decoder import SubmitBody
-    from bitnexus.node.api.messages.request import ApiRequest
-    from bitnexus.node.runtime.node import Node
-    from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 
 UNKNOWN_CLIENT: Final = ApiClient("an unauthenticated client", frozenset(), Users(frozenset(), ()))
 """The placeholder client for requests that have no valid token."""

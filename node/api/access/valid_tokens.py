@@ -4,21 +4,15 @@ A token is valid if the chain has not revoked it, and if it is in the access fil
 without a `# revoked` line in the file.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, Protocol
+from collections.abc import Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from typing import Final, Protocol
 
 from bitnexus.node.keys.access import ApiClient
+from bitnexus.node.runtime.token_registry import TokenState
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from collections.abc import Set as AbstractSet
-
-    from bitnexus.node.runtime.token_registry import TokenState
 
 _BRIEF_S: Final = 15 * 24 * 3600
 """A scoped token that is issued for so short a time would raise the expiry alert from its start."""

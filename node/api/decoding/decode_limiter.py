@@ -4,18 +4,13 @@ It also estimates the number of transactions in the waiting bodies, so that the 
 control can count them as queued.
 """
 
-from __future__ import annotations
-
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.node.protocol.batch_limits import MAX_BATCH_TRANSACTIONS
+from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.limits.fair_scheduling import FairSemaphore
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from bitnexus.node.runtime.node import Node
 
 READING: Final = 2
 """The limit on concurrently decoded bodies. Each advances one slice per event-loop iteration."""

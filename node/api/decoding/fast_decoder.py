@@ -5,10 +5,9 @@ over to `operation_decoder` whatever is invalid or has a field that the structs 
 declare. It checks no rights. A property test holds the two decoders equal.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterator, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -23,9 +22,6 @@ from bitnexus.node.protocol.input.identifiers import IdSource, id_to_bytes
 from bitnexus.node.protocol.input.operations import id_of_key
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_text
 from bitnexus.node.protocol.json_types import Signatures
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
 
 MAX_FAST_BYTES: Final = 32 << 10
 """The JSON to decode per event-loop iteration: about 350 small transfers, or 3 ms."""

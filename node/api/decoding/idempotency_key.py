@@ -8,31 +8,24 @@ The id of a payment depends on its accounts, which an application can choose aga
 node therefore first records a claim, which binds the key to one id.
 """
 
-from __future__ import annotations
-
 import re
+from collections.abc import Iterable
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from bitnexus.consensus.block import TRANSACTION_ID_BYTES
 from bitnexus.consensus.transaction import encode_transaction, transaction_id
-from bitnexus.node.api.decoding.transaction_decoder import read_submission
+from bitnexus.node.api.decoding.fast_decoder import Requested
+from bitnexus.node.api.decoding.transaction_decoder import SubmitBody, read_submission
 from bitnexus.node.api.messages.problems import ProblemKind, fault_error
+from bitnexus.node.keys.access import Users
 from bitnexus.node.protocol.input.operations import id_of_key
 from bitnexus.node.protocol.input.references import id_of_reference, uuid8
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_text
-from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
+from bitnexus.node.protocol.outcomes import Outcome, Refusal, RefusalReason
 from bitnexus.storage.index.recent import outlines_of, user_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.node.api.decoding.fast_decoder import Requested
-    from bitnexus.node.api.decoding.transaction_decoder import SubmitBody
-    from bitnexus.node.keys.access import Users
-    from bitnexus.node.protocol.outcomes import Outcome
 
 IDEMPOTENCY_KEY: Final = b"idempotency-key"
 MAX_KEY_CHARACTERS: Final = 255

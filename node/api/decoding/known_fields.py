@@ -1,7 +1,5 @@
 """Lists the valid fields of an object in a request body, for the error about an unknown field."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from typing import Final

@@ -5,14 +5,13 @@ reports every error. The JSON rules are those of `transaction_decoder`. A list i
 so that it does not block the event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from bisect import bisect_right
+from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import accumulate, takewhile
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 from msgspec import UNSET
@@ -52,11 +51,6 @@ from bitnexus.node.protocol.input.operations import operation_id_bytes
 from bitnexus.node.protocol.input.signing import attach_signatures
 from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-_Body = TypeVar("_Body", bound=Write)
-
 _SLICE_BYTES: Final = 6 << 10
 """The JSON to decode per event-loop iteration: about 100 small transfers, or 2 ms."""
 _LARGE_GROUP_BYTES: Final = 32 << 10
@@ -88,7 +82,7 @@ def _array(limit: int, item: type = msgspec.Raw) -> type:
 
 
 def _object(*fields: Any) -> msgspec.json.Decoder[Any]:  # noqa: ANN401 - see `defstruct`
-    return msgspec.json.Decoder(msgspec.defstruct("_Body", fields, forbid_unknown_fields=True))
+    return msgspec.json.Decoder(msgspec.defstruct("Body", fields, forbid_unknown_fields=True))
 
 
 _Items: Final = _array(MAX_BATCH_OPERATIONS)
@@ -354,7 +348,7 @@ def _check_text_size(text: bytes, path: str) -> None:
         raise fault_error(ProblemKind.TOO_LARGE, path, detail)
 
 
-def _decode(text: bytes, shape: type[_Body], path: str) -> _Body:
+def _decode[Body: Write](text: bytes, shape: type[Body], path: str) -> Body:
     _check_text_size(text, path)
     try:
         new = msgspec.json.decode(text, type=shape)

@@ -6,13 +6,12 @@ slices, so that a large batch does not block the event loop. A transaction that 
 new transactions gets a `DeferredError`, because it may be a retry.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 import msgspec
@@ -51,10 +50,7 @@ from bitnexus.node.protocol.input.uuid7 import KEY_ADVICE
 from bitnexus.node.protocol.json_types import Signatures
 from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
-    _NewIds = Callable[[int], list[bytes]]
+type _NewIds = Callable[[int], list[bytes]]
 
 MAX_TEXT_BYTES: Final = 8 * MAX_TRANSACTION_BYTES
 """The size limit for one transaction's JSON. Escapes expand a string at most sixfold."""

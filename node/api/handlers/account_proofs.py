@@ -4,11 +4,9 @@ A proof discloses only the results of the requested account, which must be in th
 pages of a statement are made for one chain size, so the node keeps no state between pages.
 """
 
-from __future__ import annotations
-
 import re
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -22,6 +20,7 @@ from bitnexus.node.api.handlers.account_reads import (
     own_account,
     own_readings,
 )
+from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
 from bitnexus.node.api.handlers.history_query import (
     FROM,
     TO,
@@ -41,20 +40,15 @@ from bitnexus.node.api.handlers.reads import (
 )
 from bitnexus.node.api.handlers.witnessed import choose_head
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error, make_problem
-from bitnexus.node.api.messages.query import ChoiceParam, IntParam, TextParam
+from bitnexus.node.api.messages.query import ChoiceParam, IntParam, Query, TextParam
+from bitnexus.node.api.messages.reply import Reply
 from bitnexus.node.books.period_reads import dated_period, read_period
 from bitnexus.node.proofs.disclosure import owner_of
 from bitnexus.node.proofs.make import StatementQuery, WithheldDateError
 from bitnexus.node.proofs.period_note import Cursor
-from bitnexus.node.proofs.shapes import CURSOR_PATTERN, MAX_PAGE_ENTRIES, period_of
+from bitnexus.node.proofs.shapes import CURSOR_PATTERN, MAX_PAGE_ENTRIES, StatementPage, period_of
+from bitnexus.node.runtime.node import Node
 from bitnexus.storage.index.recent import Place
-
-if TYPE_CHECKING:
-    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
-    from bitnexus.node.api.messages.query import Query
-    from bitnexus.node.api.messages.reply import Reply
-    from bitnexus.node.proofs.shapes import StatementPage
-    from bitnexus.node.runtime.node import Node
 
 _SHORT_CURSOR: Final = re.compile(CURSOR_PATTERN)
 DECISION_PARAMETERS: Final = (

@@ -4,14 +4,13 @@ The first query by booking date scans the account, so such queries have slots of
 cursor of a list that depends on a block starts with that block's index, so that all pages agree.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import re
 import unicodedata
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -20,7 +19,7 @@ from bitnexus.consensus.accounts.amounts import format_units
 from bitnexus.consensus.accounts.operations import MAX_REFERENCE_BYTES
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.consensus.transaction import MAX_USER_ID_BYTES
-from bitnexus.node.api.handlers.context import ReadBatching
+from bitnexus.node.api.handlers.context import ApiContext, ApiRequest, ReadBatching
 from bitnexus.node.api.handlers.history_query import (
     FROM,
     TO,
@@ -50,9 +49,9 @@ from bitnexus.node.api.handlers.search_query import (
     parse_filter,
 )
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error, make_problem
-from bitnexus.node.api.messages.query import ChoiceParam, IntParam, TextParam
+from bitnexus.node.api.messages.query import ChoiceParam, IntParam, Query, TextParam
 from bitnexus.node.api.messages.reply import Reply
-from bitnexus.node.books.account_reads import EntryQuery
+from bitnexus.node.books.account_reads import AccountFilter, EntryQuery
 from bitnexus.node.books.activity_reads import MAX_MERGED_ACCOUNTS
 from bitnexus.node.books.booking_dates import EntryKey
 from bitnexus.node.books.hold_reads import IncomingKey
@@ -70,16 +69,8 @@ from bitnexus.node.protocol.account_types import (
 from bitnexus.node.protocol.input.account_patterns import AccountPattern
 from bitnexus.node.protocol.input.times import FORM, By, basis_for, parse_zone
 from bitnexus.node.protocol.input.uuid7 import uuid_text
+from bitnexus.node.runtime.node import Node
 from bitnexus.storage.index.recent import Place
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from contextlib import AbstractAsyncContextManager
-
-    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
-    from bitnexus.node.api.messages.query import Query
-    from bitnexus.node.books.account_reads import AccountFilter
-    from bitnexus.node.runtime.node import Node
 
 _OK: Final = 200
 PAGE_SHARE: Final = 0.5

@@ -1,9 +1,7 @@
 """The handler of the account tree. Its cursor is the block's index and the name to start after."""
 
-from __future__ import annotations
-
 import re
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -14,6 +12,7 @@ from bitnexus.node.api.handlers.account_reads import (
     match_cursor,
     pass_barrier,
 )
+from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
 from bitnexus.node.api.handlers.history_query import parse_time_range, read_moment
 from bitnexus.node.api.handlers.reads import (
     AFTER,
@@ -23,17 +22,13 @@ from bitnexus.node.api.handlers.reads import (
     slot,
 )
 from bitnexus.node.api.messages.problems import ProblemKind, fault_error
-from bitnexus.node.api.messages.query import ChoiceParam, TextParam
+from bitnexus.node.api.messages.query import ChoiceParam, Query, TextParam
 from bitnexus.node.api.messages.reply import Reply
 from bitnexus.node.books.account_tree import TreeQuery
 from bitnexus.node.books.group_sums import Period
 from bitnexus.node.books.statements import moment_before
 from bitnexus.node.protocol.account_types import encode_exact
 from bitnexus.storage.dates.index import LAST_DAY
-
-if TYPE_CHECKING:
-    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
-    from bitnexus.node.api.messages.query import Query
 
 PARAMETERS: Final = (
     TextParam("prefix", "The group to list, with its final `:`. In a flat list, any prefix"),

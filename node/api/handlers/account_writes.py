@@ -4,11 +4,10 @@ A request that is invalid or forbidden records nothing. Any other request is dec
 and its outcome is final for its id, even if it is a decline.
 """
 
-from __future__ import annotations
-
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from msgspec.structs import replace
 
@@ -20,13 +19,24 @@ from bitnexus.node.api.access.account_rights import (
     Authorizer,
     allows_any_transfer,
 )
-from bitnexus.node.api.decoding.fast_decoder import decode_fast
+from bitnexus.node.api.decoding.fast_decoder import Requested, decode_fast
 from bitnexus.node.api.decoding.idempotency_key import apply_key, check_reuse, claim_of, read_key
-from bitnexus.node.api.decoding.operation_decoder import read_batch, read_operation, read_operations
-from bitnexus.node.api.handlers.pipeline import WriteBatching, refuse_slowly_while_full
+from bitnexus.node.api.decoding.operation_decoder import (
+    RequestedList,
+    read_batch,
+    read_operation,
+    read_operations,
+)
+from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
+from bitnexus.node.api.handlers.pipeline import (
+    Rendered,
+    Requests,
+    WriteBatching,
+    refuse_slowly_while_full,
+)
 from bitnexus.node.api.handlers.reads import read_id, slot
 from bitnexus.node.api.handlers.submit import refused_batch
-from bitnexus.node.api.handlers.write_path import WriteCall, read_after
+from bitnexus.node.api.handlers.write_path import Results, WriteCall, read_after
 from bitnexus.node.api.messages.fast_responses import posted_bodies
 from bitnexus.node.api.messages.problems import (
     error_problem,
@@ -35,28 +45,23 @@ from bitnexus.node.api.messages.problems import (
     refusal_problem,
 )
 from bitnexus.node.api.messages.reply import PROBLEM_JSON, Reply
-from bitnexus.node.books.account_views import Recorded, decline_error, lock_view, transfer_view
+from bitnexus.node.books.account_views import (
+    Recorded,
+    Scope,
+    decline_error,
+    lock_view,
+    transfer_view,
+)
 from bitnexus.node.books.conflicts import ConflictExplainer
 from bitnexus.node.protocol.account_shapes import FailedTransfer
 from bitnexus.node.protocol.account_types import encode_exact
 from bitnexus.node.protocol.input.account_requests import FOLLOW_UP_SHAPES
 from bitnexus.node.protocol.input.operation_lists import items_of
 from bitnexus.node.protocol.input.uuid7 import uuid_text
-from bitnexus.node.protocol.outcomes import Decided, Refusal, RefusalReason
+from bitnexus.node.protocol.outcomes import Decided, Outcome, Refusal, RefusalReason
 from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
 from bitnexus.node.runtime.list_results import explain_decline, recorded_decline
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
-
-    from bitnexus.node.api.decoding.fast_decoder import Requested
-    from bitnexus.node.api.decoding.operation_decoder import RequestedList
-    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
-    from bitnexus.node.api.handlers.pipeline import Rendered, Requests
-    from bitnexus.node.api.handlers.write_path import Results
-    from bitnexus.node.books.account_views import Scope
-    from bitnexus.node.protocol.outcomes import Outcome
-    from bitnexus.node.runtime.node import Node
+from bitnexus.node.runtime.node import Node
 
 _OK: Final = 200
 _CREATED: Final = 201

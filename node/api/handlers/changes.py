@@ -4,9 +4,8 @@ Only the leader makes a change. Other nodes redirect the client to it. The respo
 the change commits. On timeout the outcome is reported as unknown, never as failed.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, TypedDict
+from collections.abc import Awaitable
+from typing import Final, TypedDict
 
 import msgspec
 from msgspec import UNSET
@@ -16,6 +15,7 @@ from bitnexus.consensus.membership.members import GenesisError, Member, check_me
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 from bitnexus.node.api.decoding.transaction_decoder import explain, locate
+from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
 from bitnexus.node.api.handlers.pipeline import TIMEOUT
 from bitnexus.node.api.messages.headers import host_name
 from bitnexus.node.api.messages.problems import (
@@ -25,11 +25,12 @@ from bitnexus.node.api.messages.problems import (
     problem_reply,
     retryable_problem,
 )
-from bitnexus.node.api.messages.reply import json_reply
+from bitnexus.node.api.messages.query import Parameter
+from bitnexus.node.api.messages.reply import Reply, json_reply
 from bitnexus.node.api.messages.serializers import change_shape
 from bitnexus.node.config import is_loopback, join_address, split_address
 from bitnexus.node.peers.http_place import is_unspecified, share_http
-from bitnexus.node.protocol.outcomes import NoLeaderError, UnknownChangeError
+from bitnexus.node.protocol.outcomes import ClusterStatus, NoLeaderError, UnknownChangeError
 from bitnexus.node.protocol.shapes import (
     ChainFormat,
     ConfirmedClock,
@@ -40,18 +41,7 @@ from bitnexus.node.protocol.shapes import (
     NewRecoveryKey,
     Upgrade,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable
-    from typing import TypeVar
-
-    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
-    from bitnexus.node.api.messages.query import Parameter
-    from bitnexus.node.api.messages.reply import Reply
-    from bitnexus.node.protocol.outcomes import ClusterStatus
-    from bitnexus.node.runtime.administration import CommittedChange
-
-    Shape = TypeVar("Shape", bound=msgspec.Struct)
+from bitnexus.node.runtime.administration import CommittedChange
 
 CHANGE_PARAMETERS: Final[tuple[Parameter, ...]] = (TIMEOUT,)
 
@@ -160,7 +150,7 @@ def _options(request: ApiRequest) -> _ChangeOptions:
     return {"timeout_s": request.query.integer("timeout_ms") / 1000, "client": request.client.name}
 
 
-def decode_change(body: bytes, shape: type[Shape]) -> Shape:
+def decode_change[Shape: msgspec.Struct](body: bytes, shape: type[Shape]) -> Shape:
     """Decode a request body with strict JSON rules. Raises ProblemError for the first error."""
     located = locate(body, "$", _DEPTH_AROUND)
     if located is not None:

@@ -1,19 +1,15 @@
 """The handler of `GET /api/v1/access`, which shows a client its own rights."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 from msgspec import UNSET, Meta, UnsetType
 
+from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
 from bitnexus.node.api.messages.reply import Reply, json_reply
 from bitnexus.node.keys.access import ANYBODY
 from bitnexus.node.protocol.access_file import AccessFile
 from bitnexus.node.protocol.json_types import Shape
 from bitnexus.node.protocol.rights import Right
-
-if TYPE_CHECKING:
-    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
 
 _OK: Final = 200
 _SHOWN_RIGHTS: Final = tuple(dict.fromkeys([Right.READ, *Right]))

@@ -4,26 +4,22 @@ A handler returns a `Reply` or an awaitable. It reports expected errors by raisi
 `problems.HANDLED_ERRORS`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import NamedTuple
 
+from bitnexus.node.api.access.valid_tokens import ValidTokens
 from bitnexus.node.api.decoding.decode_limiter import BodyDecodeLimiter
+from bitnexus.node.api.handlers.explorer import Explorer
 from bitnexus.node.api.messages.reply import Reply, StreamReply
 from bitnexus.node.api.messages.request import ApiRequest
+from bitnexus.node.api.streams.events import EventFeed
 from bitnexus.node.books.account_tree import AccountTree
+from bitnexus.node.protocol.access_file import AccessFile
+from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.limits.fair_scheduling import FairScheduler, FairSemaphore
 from bitnexus.node.system.limits.step_limiter import StepLimiter
-
-if TYPE_CHECKING:
-    from bitnexus.node.api.access.valid_tokens import ValidTokens
-    from bitnexus.node.api.handlers.explorer import Explorer
-    from bitnexus.node.api.streams.events import EventFeed
-    from bitnexus.node.protocol.access_file import AccessFile
-    from bitnexus.node.runtime.node import Node
 
 __all__ = ["ApiContext", "ApiRequest", "Handler", "ReadBatching"]
 
@@ -67,4 +63,4 @@ class ReadBatching(NamedTuple):
     """Responds from memory. None leaves a request to the handler, without another barrier."""
 
 
-Handler: TypeAlias = Callable[[ApiContext, ApiRequest], Reply | Awaitable[Reply | StreamReply]]
+type Handler = Callable[[ApiContext, ApiRequest], Reply | Awaitable[Reply | StreamReply]]

@@ -8,21 +8,17 @@ The checker is one file with inlined scripts, and its policy allows no network a
 a release build identical bytes. Inlining requires each import and export to be on its own line.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from dataclasses import dataclass
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, make_problem
 from bitnexus.node.api.messages.reply import Reply
-
-if TYPE_CHECKING:
-    from bitnexus.node.api.messages.request import ApiRequest
+from bitnexus.node.api.messages.request import ApiRequest
 
 WEB_DIRECTORY: Final = Path(__file__).resolve().parents[2] / "web"
 

@@ -4,37 +4,30 @@ The Prometheus client only formats the output. Values are read from the node on 
 there is no second set of counters and no global registry.
 """
 
-from __future__ import annotations
-
 from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.metrics_core import (
     CounterMetricFamily,
     GaugeMetricFamily,
     HistogramMetricFamily,
+    Metric,
 )
 from prometheus_client.registry import Collector, CollectorRegistry
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node import VERSION
+from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
 from bitnexus.node.api.handlers.metric_help import METRIC_HELP
 from bitnexus.node.api.messages.problems import ProblemKind, problem_reply, retryable_problem
 from bitnexus.node.api.messages.query import ChoiceParam
 from bitnexus.node.api.messages.reply import Reply, json_reply
 from bitnexus.node.protocol.shapes import Health
-from bitnexus.node.runtime.histogram import BOUNDS_S
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
-
-    from prometheus_client.metrics_core import Metric
-
-    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
-    from bitnexus.node.runtime.histogram import Histogram
-    from bitnexus.node.runtime.node import Node
+from bitnexus.node.runtime.histogram import BOUNDS_S, Histogram
+from bitnexus.node.runtime.node import Node
 
 _OK: Final = 200
 _PREFIX: Final = "bitnexus_"

@@ -5,28 +5,23 @@ checksum over that position and the user. The checksum detects an altered cursor
 cursor. It guards against mistakes and is not a security measure.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import datetime as dt
 import struct
 import zlib
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
 from bitnexus.consensus.block import MAX_KIND_BYTES, MAX_USER_ID_BYTES
+from bitnexus.node.api.handlers.context import ApiRequest
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error, make_problem
-from bitnexus.node.api.messages.query import TextParam
+from bitnexus.node.api.messages.query import Query, TextParam
 from bitnexus.node.protocol.input.times import FORM, Moment, parse_moment
 from bitnexus.node.protocol.outcomes import Selection
+from bitnexus.node.runtime.node import Node
 from bitnexus.storage.index.recent import MAX_POSITION, Place
-
-if TYPE_CHECKING:
-    from bitnexus.node.api.handlers.context import ApiRequest
-    from bitnexus.node.api.messages.query import Query
-    from bitnexus.node.runtime.node import Node
 
 _NUL: Final = "must not contain a NUL character"
 FROM: Final = TextParam("from", f"The start of the time range, inclusive: {FORM}")

@@ -5,31 +5,24 @@ server runs these stages for a list of requests, without a task. A request that 
 rejected, continues in the route's handler, which calls the same functions with a list of one.
 """
 
-from __future__ import annotations
-
+from collections.abc import Awaitable, Callable, Sequence
 from itertools import repeat
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bitnexus.consensus.accounts.signatures import verify_signatures
 from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.node.api.decoding.fast_decoder import Requested
+from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error, full_problem
-from bitnexus.node.api.messages.query import IntParam
-from bitnexus.node.protocol.outcomes import Decided, NodeReceipt, Wait
+from bitnexus.node.api.messages.query import IntParam, Query
+from bitnexus.node.api.messages.reply import Reply
+from bitnexus.node.protocol.outcomes import Decided, NodeReceipt, Outcome, Wait
 from bitnexus.node.protocol.shapes import MAX_TIMEOUT_MS
 from bitnexus.node.runtime.audit_log import AuditedSubmit, Sender, audited_places
+from bitnexus.node.runtime.node import Node
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
-
-    from bitnexus.node.api.decoding.fast_decoder import Requested
-    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
-    from bitnexus.node.api.messages.query import Query
-    from bitnexus.node.api.messages.reply import Reply
-    from bitnexus.node.protocol.outcomes import Outcome
-    from bitnexus.node.runtime.node import Node
-
-    Requests = Sequence[ApiRequest]
-    Rendered = Sequence[Reply | Callable[[], Awaitable[Reply]]]
+type Requests = Sequence[ApiRequest]
+type Rendered = Sequence[Reply | Callable[[], Awaitable[Reply]]]
 
 DEFAULT_TIMEOUT_MS: Final = 10_000
 TIMEOUT: Final = IntParam(

@@ -7,12 +7,11 @@ The size of a proof or signed head is the number of blocks that it covers. If th
 not applied yet, the node waits, because the client may have learned the size from another node.
 """
 
-from __future__ import annotations
-
 import re
 import time
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
 import msgspec
@@ -20,10 +19,15 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from bitnexus.consensus.accounts.results import decode_decision
-from bitnexus.consensus.block import MAX_TRANSACTION_BYTES, MAX_USER_ID_BYTES, decode_transaction
+from bitnexus.consensus.block import (
+    MAX_TRANSACTION_BYTES,
+    MAX_USER_ID_BYTES,
+    Block,
+    decode_transaction,
+)
 from bitnexus.consensus.membership.members import CLUSTER_USER_ID
 from bitnexus.node.api.access.authorization import own_status, reject_scoped
-from bitnexus.node.api.handlers.context import ReadBatching
+from bitnexus.node.api.handlers.context import ApiContext, ApiRequest, ReadBatching
 from bitnexus.node.api.handlers.history_query import (
     FROM,
     TO,
@@ -54,29 +58,21 @@ from bitnexus.node.api.messages.serializers import (
 )
 from bitnexus.node.books.account_views import raise_decline, signers_of
 from bitnexus.node.books.read_budget import RETURNED_BYTES, ReadBudget, charge
+from bitnexus.node.keys.access import Users
+from bitnexus.node.proofs.shapes import AnyProof
+from bitnexus.node.proofs.witness.submitter import WitnessedHead
 from bitnexus.node.protocol.input.identifiers import id_to_bytes
 from bitnexus.node.protocol.input.references import id_of_reference, is_uuid8
 from bitnexus.node.protocol.input.user_names import spelling_fault
 from bitnexus.node.protocol.input.uuid7 import uuid_text
-from bitnexus.node.protocol.outcomes import HistoryRow, Selection
+from bitnexus.node.protocol.outcomes import HistoryRow, NodeReceipt, Selection
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.shapes import BlockPage, HistoryPage, TotalsPage, User, UserPage
 from bitnexus.node.protocol.totals import Totals
-from bitnexus.node.system.limits.fair_scheduling import NoSlotError
+from bitnexus.node.runtime.node import Node
+from bitnexus.node.system.limits.fair_scheduling import FairSemaphore, NoSlotError
 from bitnexus.storage.errors import BlockNotFoundError
 from bitnexus.storage.index.recent import Place
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
-    from bitnexus.node.keys.access import Users
-    from bitnexus.node.proofs.shapes import AnyProof
-    from bitnexus.node.proofs.witness.submitter import WitnessedHead
-    from bitnexus.node.protocol.outcomes import NodeReceipt
-    from bitnexus.node.runtime.node import Node
-    from bitnexus.node.system.limits.fair_scheduling import FairSemaphore
 
 MAX_PAGE_ROWS: Final = 1000
 MAX_BLOCK_PAGE: Final = 100

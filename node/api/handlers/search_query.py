@@ -1,21 +1,16 @@
 """Declares and parses the query parameters that filter transfers and accounts."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.accounts.amounts import InvalidAmountError, canonical_amount, to_atoms
 from bitnexus.consensus.accounts.operations import MAX_MEMO_BYTES, check_currency
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.api.handlers.history_query import check_text, read_moment
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error
-from bitnexus.node.api.messages.query import KeyedParam, TextParam
+from bitnexus.node.api.messages.query import KeyedParam, Query, TextParam
 from bitnexus.node.books.account_reads import AccountFilter
 from bitnexus.node.books.metadata_filter import MetadataFilter
 from bitnexus.node.books.transfer_filter import TransferFilter
-
-if TYPE_CHECKING:
-    from bitnexus.node.api.messages.query import Query
 
 FILTER_PARAMETERS: Final = (
     KeyedParam(

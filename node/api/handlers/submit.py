@@ -1,9 +1,8 @@
 """Handlers for `POST /transactions` and `POST /transaction-batches`."""
 
-from __future__ import annotations
-
 import re
-from typing import TYPE_CHECKING, Final, TypeGuard
+from collections.abc import Sequence
+from typing import Final, TypeGuard
 
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.node.api.access.authorization import require_own_ids, require_users
@@ -15,6 +14,7 @@ from bitnexus.node.api.decoding.idempotency_key import (
     read_with_key,
 )
 from bitnexus.node.api.decoding.transaction_decoder import read_plain_singles, read_submission
+from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
 from bitnexus.node.api.handlers.pipeline import (
     TIMEOUT,
     WriteBatching,
@@ -34,18 +34,12 @@ from bitnexus.node.api.messages.serializers import receipt_bodies, receipts_body
 from bitnexus.node.books.account_views import decline_error
 from bitnexus.node.protocol.input.rules import check_deferred_errors
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_text
-from bitnexus.node.protocol.outcomes import Accepted, Decided, NodeReceipt, Wait
+from bitnexus.node.protocol.outcomes import Accepted, Decided, NodeReceipt, Outcome, Wait
 from bitnexus.node.protocol.problem_kinds import ProblemKind, fault_error
 from bitnexus.node.protocol.receipts import receipt_shape
 from bitnexus.node.protocol.shapes import BatchAnswer, BatchRefusal, Pending, Problem, Receipt
+from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.required_format import require_format_of
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
-    from bitnexus.node.protocol.outcomes import Outcome
-    from bitnexus.node.runtime.node import Node
 
 SUBMIT_PARAMETERS: Final = (
     ChoiceParam(

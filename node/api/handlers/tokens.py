@@ -1,17 +1,18 @@
 """Handlers that issue, revoke and list tokens. Any member serves them, and they are idempotent."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
+from collections.abc import Iterable, Iterator
 from datetime import UTC
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.node.api.access.valid_tokens import ValidTokens
 from bitnexus.node.api.handlers.changes import decode_change
+from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
 from bitnexus.node.api.handlers.reads import READ_PARAMETERS, barrier
 from bitnexus.node.api.messages.problems import (
     ProblemError,
@@ -20,12 +21,13 @@ from bitnexus.node.api.messages.problems import (
     make_problem,
     refusal_problem,
 )
-from bitnexus.node.api.messages.query import ChoiceParam, TextParam
-from bitnexus.node.api.messages.reply import json_reply
+from bitnexus.node.api.messages.query import ChoiceParam, Parameter, TextParam
+from bitnexus.node.api.messages.reply import Reply, json_reply
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys.access import granted_client
 from bitnexus.node.keys.chain_tokens import (
     TOKENS_FORMAT,
+    Change,
     Entry,
     Issue,
     Objection,
@@ -43,18 +45,9 @@ from bitnexus.node.protocol.token_types import (
     TokenEvent,
     TokenPage,
     TokensChanged,
+    TokenStatus,
     booking_limit,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from bitnexus.node.api.access.valid_tokens import ValidTokens
-    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
-    from bitnexus.node.api.messages.query import Parameter
-    from bitnexus.node.api.messages.reply import Reply
-    from bitnexus.node.keys.chain_tokens import Change
-    from bitnexus.node.protocol.token_types import TokenStatus
 
 PAGE_TOKENS: Final = 100
 LIST_PARAMETERS: Final[tuple[Parameter, ...]] = (

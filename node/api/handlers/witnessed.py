@@ -1,17 +1,13 @@
 """The query parameters that request a head with the cosignatures of witnesses."""
 
-from __future__ import annotations
-
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
 from bitnexus.node.api.messages.problems import ProblemKind, fault_error
 from bitnexus.node.api.messages.query import IntParam, TextParam
 from bitnexus.node.proofs.cosignatures import MAX_WITNESSES
 from bitnexus.node.proofs.witness.submitter import WitnessedHead
-
-if TYPE_CHECKING:
-    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
 
 WITNESS_PARAMETERS: Final = (
     IntParam(

@@ -3,22 +3,24 @@
 The HTTP server schedules every step of a write fairly, so `asyncio.sleep(0)` ends a step.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import Final, cast
 
 from bitnexus.consensus.accounts.operations import FollowUp
+from bitnexus.consensus.accounts.results import Decision
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.api.access.account_rights import Authorizer
+from bitnexus.node.api.decoding.fast_decoder import Requested
 from bitnexus.node.api.decoding.operation_decoder import slices
+from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
 from bitnexus.node.api.handlers.pipeline import submit
 from bitnexus.node.api.messages.fast_responses import posted_bodies
 from bitnexus.node.api.messages.problems import HANDLED_ERRORS, error_problem, refusal_problem
-from bitnexus.node.books.account_views import Recorded
+from bitnexus.node.books.account_views import Recorded, Scope
 from bitnexus.node.books.conflicts import ConflictExplainer
 from bitnexus.node.member.build_outcome import group_refusal
 from bitnexus.node.member.lock_guard import GUARD_MARK
@@ -29,23 +31,14 @@ from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, faul
 from bitnexus.node.protocol.shapes import Problem
 from bitnexus.node.runtime.dry_run import DryRun
 from bitnexus.node.runtime.list_results import dry_result, recorded_result
+from bitnexus.node.runtime.node import Node
 from bitnexus.storage.errors import DamagedBlockError
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+type Results = list[bytes | Problem]
+type _Members = Sequence[Requested]
+type _Outcomes = Sequence[Decided | Refusal | Problem]
+type _View = Callable[[Node, Recorded, Scope], Awaitable[object]]
 
-    from bitnexus.consensus.accounts.results import Decision
-    from bitnexus.node.api.decoding.fast_decoder import Requested
-    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
-    from bitnexus.node.books.account_views import Scope
-    from bitnexus.node.runtime.node import Node
-
-    Results = list[bytes | Problem]
-    _Members = Sequence[Requested]
-    _Outcomes = Sequence[Decided | Refusal | Problem]
-    _View = Callable[[Node, Recorded, Scope], Awaitable[object]]
-
-_Result = TypeVar("_Result")
 _STEP_BYTES: Final = 16 << 10
 """The results to build in Python per event-loop iteration."""
 _FAST_STEP_BYTES: Final = 64 << 10
@@ -209,7 +202,7 @@ class WriteCall:
         return cast("list[Decided | Refusal]", outcomes)
 
 
-async def read_after(outcome: Decided, read: Callable[[], Awaitable[_Result]]) -> _Result:
+async def read_after[Result](outcome: Decided, read: Callable[[], Awaitable[Result]]) -> Result:
     """Run a read for the response to a committed write. Even `node.books` can raise.
 
     A failed read is normally reported as `unavailable`, which means that nothing was recorded.

@@ -4,19 +4,15 @@
 connections of one application lock out every other client behind the same proxy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
+from collections.abc import Iterator
 from itertools import islice
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from bitnexus.node.system.limits.connection_limits import ConnectionLimit, Evictable
 from bitnexus.node.system.limits.line_limiter import LineLimiter
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 SEARCH_INTERVAL_S: Final = 0.05
 """How long the result of a search for idle connections is used. A search can take milliseconds."""

@@ -5,14 +5,14 @@ A client sends its token as a bearer token (RFC 6750) or as the password of Basi
 Host check is then the only defence against DNS rebinding.
 """
 
-from __future__ import annotations
-
 import binascii
 import re
 from base64 import b64decode
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final
 
 from bitnexus.node.api.access.authorization import UNKNOWN_CLIENT
+from bitnexus.node.api.http.parser import HeaderFields, RequestLine
 from bitnexus.node.api.messages.headers import HOST
 from bitnexus.node.api.messages.problems import (
     ProblemKind,
@@ -20,17 +20,11 @@ from bitnexus.node.api.messages.problems import (
     make_problem,
     problem_reply,
 )
+from bitnexus.node.api.messages.reply import Reply
 from bitnexus.node.config import is_loopback
-from bitnexus.node.keys.access import ANYBODY
+from bitnexus.node.keys.access import ANYBODY, ApiClient
+from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.token_types import digest_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-
-    from bitnexus.node.api.http.parser import HeaderFields, RequestLine
-    from bitnexus.node.api.messages.reply import Reply
-    from bitnexus.node.keys.access import ApiClient
-    from bitnexus.node.protocol.rights import Right
 
 _SCRIPT: Final = b"x-requested-with"
 """Scripts send this header to get a 401 response without the browser's Basic login prompt."""

@@ -5,19 +5,13 @@ reads. While many reads await their confirmation, a small batch therefore stays 
 Its read barrier begins only after its last read has joined.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.node.api.handlers.context import ReadBatching
-from bitnexus.node.api.http.jobs import ReadBatch
+from bitnexus.node.api.handlers.context import ApiRequest, ReadBatching
+from bitnexus.node.api.http.jobs import BatchJob, JobOwner, ReadBatch, Requester
 from bitnexus.node.api.http.write_batches import WriteBatch
-
-if TYPE_CHECKING:
-    from bitnexus.node.api.handlers.context import ApiRequest
-    from bitnexus.node.api.http.jobs import BatchJob, JobOwner, Requester
-    from bitnexus.node.api.routes import Route
+from bitnexus.node.api.routes import Route
 
 MANY_READS: Final = 16
 """While this many reads await their confirmation, the next round waits for as many new reads."""

@@ -4,14 +4,10 @@ Responses never allow credentials, so a page cannot use the Basic credentials th
 stored for the explorer. It must send its own token.
 """
 
-from __future__ import annotations
+from collections.abc import Iterable
+from typing import Final
 
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.node.api.http.parser import HeaderFields
+from bitnexus.node.api.http.parser import HeaderFields
 
 _VARY: Final = b"vary: origin\r\n"
 _RESPONSE: Final = b"access-control-expose-headers: *\r\n"

@@ -5,31 +5,29 @@ file prevents start-up. If a file becomes unusable later, the node raises an ala
 the previous contents. Files that other users can read or write also raise the alarm.
 """
 
-from __future__ import annotations
-
+import ssl
 import time
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Final
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.api.http.tls import tls_context
-from bitnexus.node.config import ConfigError
-from bitnexus.node.keys.access import changes_between, clients_digest, load_clients, revocations
+from bitnexus.node.config import ConfigError, NodeConfig
+from bitnexus.node.keys.access import (
+    ApiClient,
+    changes_between,
+    clients_digest,
+    load_clients,
+    revocations,
+)
 from bitnexus.node.keys.file_modes import open_files, refuse_world_writable
 from bitnexus.node.protocol.access_file import AccessFile
 from bitnexus.node.system.files.text import TextFileError, read_text
 from bitnexus.node.system.log import get_logger
 from bitnexus.node.system.printable import printable
 
-if TYPE_CHECKING:
-    import ssl
-    from collections.abc import Callable, Mapping
-    from pathlib import Path
-
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.keys.access import ApiClient
-
 _log: Final = get_logger("node")
-_Value = TypeVar("_Value")
 
 
 class Credentials:
@@ -129,10 +127,10 @@ class Credentials:
                 _log.warning("file_open_to_others", detail=one)
 
 
-class _WatchedFiles(Generic[_Value]):
+class _WatchedFiles[Value]:
     """A value that is loaded from files. If a reload fails, the previous value is kept."""
 
-    def __init__(self, read: Callable[[], _Value], *files: Path | None) -> None:
+    def __init__(self, read: Callable[[], Value], *files: Path | None) -> None:
         self._read = read
         self._files = [file for file in files if file is not None]
         self._seen = self._stamps()

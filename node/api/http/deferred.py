@@ -1,11 +1,11 @@
 """Delays a request at a node that is starting or behind, until the node can check the token."""
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.node.api.http.jobs import Job
+from bitnexus.node.api.http.jobs import Job, JobOwner, Requester
+from bitnexus.node.api.http.routing import RouteMatch
 from bitnexus.node.api.messages.problems import (
     HANDLED_ERRORS,
     ProblemKind,
@@ -13,16 +13,10 @@ from bitnexus.node.api.messages.problems import (
     problem_reply,
     retryable_problem,
 )
+from bitnexus.node.api.messages.reply import Reply
 from bitnexus.node.api.routes import RouteKind
+from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.aio.failure_guard import Guard
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.node.api.http.jobs import JobOwner, Requester
-    from bitnexus.node.api.http.routing import RouteMatch
-    from bitnexus.node.api.messages.reply import Reply
-    from bitnexus.node.runtime.node import Node
 
 UNTIMED_S: Final = 1.0
 """How long a request waits if its route has no `timeout_ms`."""

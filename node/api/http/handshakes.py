@@ -5,27 +5,22 @@ data is therefore passed to the event loop's TLS layer one step per iteration. A
 whole handshakes would not work, because a few silent clients could hold every slot.
 """
 
-from __future__ import annotations
-
 import asyncio
+import socket
+import ssl
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NoReturn, cast
+from typing import Final, NoReturn, cast
 
 from bitnexus.node.api.http.connection import UNREAD_TIMEOUT_S, HttpConnection
 from bitnexus.node.api.http.responses import CLOSE
+from bitnexus.node.api.http.service import Service
 from bitnexus.node.api.messages.problems import ProblemKind, make_problem, problem_reply
 from bitnexus.node.api.messages.tracing import begin_trace
 from bitnexus.node.system.aio.futures import cancelled
 from bitnexus.node.system.limits.buffer_limits import source_of
 from bitnexus.node.system.limits.connection_limits import ConnectionLimit
 from bitnexus.node.system.limits.step_limiter import StepLimiter
-
-if TYPE_CHECKING:
-    import socket
-    import ssl
-    from collections.abc import Callable
-
-    from bitnexus.node.api.http.service import Service
 
 HANDSHAKE_S: Final = 5.0
 """How long a client may stay silent during the handshake."""

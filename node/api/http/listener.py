@@ -1,19 +1,17 @@
 """Listening sockets and the accept loop."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket
+from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from bitnexus.node.system.listen_address import family_of, supported_host
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
-
-    Connect = Callable[[Callable[[], asyncio.Protocol], socket.socket], Coroutine[Any, Any, object]]
+type Connect = Callable[
+    [Callable[[], asyncio.Protocol], socket.socket], Coroutine[Any, Any, object]
+]
 
 _BACKLOG: Final = 2_048
 """The length of the kernel's queue of connections that are not accepted yet."""

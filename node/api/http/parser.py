@@ -4,8 +4,6 @@ The request line and the header block are parsed separately, so that the caller 
 Malformed input raises ProblemError, after which the connection cannot be parsed any further.
 """
 
-from __future__ import annotations
-
 import re
 from http import HTTPStatus
 from typing import Final

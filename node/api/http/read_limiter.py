@@ -6,19 +6,14 @@ watched with a separate epoll. When one becomes readable, it goes through fair s
 replaces the connection that was activated first. Without epoll, as on macOS, there is no limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 from collections import OrderedDict
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
-from bitnexus.node.system.limits.fair_scheduling import TURN_S
-
-if TYPE_CHECKING:
-    from bitnexus.node.system.limits.fair_scheduling import FairScheduler
+from bitnexus.node.system.limits.fair_scheduling import TURN_S, FairScheduler
 
 MAX_ACTIVE_READERS: Final = 256
 """The maximum number of connections that the event loop reads from directly."""

@@ -1,16 +1,12 @@
 """Encodes HTTP responses, caching the header bytes that stay the same for one second."""
 
-from __future__ import annotations
-
 from email.utils import formatdate
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from bitnexus.node.api.messages.reply import Reply
 from bitnexus.node.protocol.problem_kinds import LEADER_HEADER, NODE_HEADER, PREFER_HEADER
 from bitnexus.node.runtime.monitors.routing import RequestKind, RoutingView
-
-if TYPE_CHECKING:
-    from bitnexus.node.api.messages.reply import Reply
 
 CLOSE: Final = b"connection: close\r\n"
 KEEP_ALIVE: Final = b"connection: keep-alive\r\n"

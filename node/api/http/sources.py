@@ -5,18 +5,14 @@ Behind a reverse proxy all clients share the proxy's address, so the operator li
 earlier entries, so the header is read from the right and only as far as trusted proxies wrote it.
 """
 
-from __future__ import annotations
-
 import ipaddress
+from collections.abc import Iterable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final
 
 from bitnexus.node.system.limits.buffer_limits import source_of
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-_Address: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
+type _Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 _MAX_HOPS: Final = 16
 """The maximum number of `X-Forwarded-For` entries to read."""

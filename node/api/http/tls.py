@@ -1,15 +1,11 @@
 """Builds the TLS context of the HTTP server from its certificate and key files."""
 
-from __future__ import annotations
-
 import ssl
 import threading
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from pathlib import Path
+from typing import Any, Final, NoReturn
 
 from bitnexus.node.config import ConfigError
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 _OTHER_KEY: Final = "KEY_VALUES_MISMATCH"
 _RECORD_BYTES: Final = 1 << 14

@@ -6,31 +6,23 @@ steps to the batch's source. The claims of `Idempotency-Key` headers are submitt
 payments, so they add one step and one commit to a batch.
 """
 
-from __future__ import annotations
-
 import time
+from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from bitnexus.node.api.decoding.fast_decoder import Requested
 from bitnexus.node.api.decoding.transaction_decoder import MAX_AT_ONCE_BYTES
-from bitnexus.node.api.handlers.pipeline import SubmitLog, wait_of
-from bitnexus.node.api.http.jobs import BatchJob, SingleJob
+from bitnexus.node.api.handlers.context import ApiRequest
+from bitnexus.node.api.handlers.pipeline import SubmitLog, WriteBatching, wait_of
+from bitnexus.node.api.http.jobs import BatchJob, JobOwner, Requester, SingleJob
 from bitnexus.node.api.messages.reply import Reply
-from bitnexus.node.protocol.outcomes import Refusal
+from bitnexus.node.api.routes import Route
+from bitnexus.node.member.pending_submissions import Submission
+from bitnexus.node.protocol.outcomes import Outcome, Refusal
 from bitnexus.node.system.aio.failure_guard import Guard
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.node.api.decoding.fast_decoder import Requested
-    from bitnexus.node.api.handlers.context import ApiRequest
-    from bitnexus.node.api.handlers.pipeline import WriteBatching
-    from bitnexus.node.api.http.jobs import JobOwner, Requester
-    from bitnexus.node.api.routes import Route
-    from bitnexus.node.member.pending_submissions import Submission
-    from bitnexus.node.protocol.outcomes import Outcome
-
-    _Settled = dict[Requester, tuple[Requested, Outcome]]
+type _Settled = dict[Requester, tuple[Requested, Outcome]]
 
 MAX_WRITES: Final = 64
 """The maximum number of operations per batch, so that each step takes a few milliseconds."""

@@ -3,23 +3,18 @@
 The caller uses `transfer_view` for all other outcomes. Tests hold the two equal.
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from bitnexus.node.books.compiled_views import GAP, describe_transfers
+from bitnexus.node.keys.access import Users
 from bitnexus.node.protocol.account_types import Transfer
 from bitnexus.node.protocol.input.times import time_text
 from bitnexus.node.protocol.outcomes import Decided
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.node.keys.access import Users
 
 _DATE_LENGTH: Final = len("YYYY-MM-DD")
 _JSON_ENCODER: Final = msgspec.json.Encoder()

@@ -3,10 +3,9 @@
 An HTTP/1.1 request has exactly one Host header (RFC 9112 §3.2).
 """
 
-from __future__ import annotations
-
 import re
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from typing import Final
 
 from bitnexus.node.protocol.problem_kinds import (
     ProblemError,
@@ -15,10 +14,7 @@ from bitnexus.node.protocol.problem_kinds import (
     make_problem,
 )
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    Headers = Sequence[tuple[bytes, bytes]]
+type Headers = Sequence[tuple[bytes, bytes]]
 
 HOST: Final = re.compile(r"(\[[0-9a-fA-F:.]+\]|[^:\[\]/@ ]+)(:[0-9]{0,5})?")
 _JSON_TYPES: Final = frozenset({b"application/json", b"application/json; charset=utf-8"})

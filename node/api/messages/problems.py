@@ -1,8 +1,6 @@
 """Maps the node's exceptions and rejections to RFC 9457 problem details."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, TypeAlias, assert_never, get_args
+from typing import Final, assert_never, get_args
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -26,10 +24,8 @@ from bitnexus.node.protocol.problem_kinds import (
     make_problem,
 )
 from bitnexus.node.protocol.refusals import RETRY_AFTER_S, back_off_s, refusal_problem
+from bitnexus.node.protocol.shapes import Problem
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
-
-if TYPE_CHECKING:
-    from bitnexus.node.protocol.shapes import Problem
 
 __all__ = [
     "HANDLED_ERRORS",
@@ -77,9 +73,7 @@ def problem_reply(problem: Problem, headers: tuple[tuple[bytes, bytes], ...] = (
     return Reply(problem.status, encode_json(problem), PROBLEM_JSON, headers)
 
 
-Handled: TypeAlias = (
-    ProblemError | LedgerError | ChangeError | BlockNotFoundError | DamagedBlockError
-)
+type Handled = ProblemError | LedgerError | ChangeError | BlockNotFoundError | DamagedBlockError
 
 
 def error_reply(error: Handled) -> Reply:

@@ -7,18 +7,13 @@ A `+` is a space, as in HTML forms. Some clients send a literal `+` without enco
 that has a `+` has a second *reading*, which a lookup tries if the first reading finds nothing.
 """
 
-from __future__ import annotations
-
 import re
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from urllib.parse import unquote_to_bytes
 
 from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-    from typing import TypeAlias
 
 _MAX_QUERY_BYTES: Final = 4096
 _PERCENT: Final = re.compile(r"(?:[^%]|%[0-9A-Fa-f]{2})*+")
@@ -67,8 +62,8 @@ class KeyedParam:
     description: str
 
 
-Parameter: TypeAlias = IntParam | ChoiceParam | TextParam | KeyedParam
-_Value: TypeAlias = int | str | tuple[str, ...] | dict[str, tuple[str, ...]] | None
+type Parameter = IntParam | ChoiceParam | TextParam | KeyedParam
+type _Value = int | str | tuple[str, ...] | dict[str, tuple[str, ...]] | None
 
 
 class Query:

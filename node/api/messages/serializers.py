@@ -3,24 +3,25 @@
 The text of hashes and times is cached, because all transactions of a block share these values.
 """
 
-from __future__ import annotations
-
 import dataclasses
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 from msgspec import UNSET
 
 from bitnexus.consensus.accounts.operations import LockPeriod
 from bitnexus.consensus.accounts.results import count_plain
-from bitnexus.consensus.block import MAX_BLOCK_TRANSACTIONS, Header, decode_transaction
+from bitnexus.consensus.block import MAX_BLOCK_TRANSACTIONS, Block, Header, decode_transaction
 from bitnexus.consensus.decisions import is_decision
+from bitnexus.consensus.membership.members import Member
 from bitnexus.node import VERSION
 from bitnexus.node.books.account_views import (
     Recorded,
+    Scope,
     account_view,
     author_shown,
     lock_view,
@@ -31,24 +32,17 @@ from bitnexus.node.books.read_budget import encoded
 from bitnexus.node.protocol import shapes
 from bitnexus.node.protocol.input.times import time_text as time_text  # noqa: PLC0414 - exported here
 from bitnexus.node.protocol.input.uuid7 import uuid_text, uuid_texts
-from bitnexus.node.protocol.outcomes import MemberStatus
+from bitnexus.node.protocol.outcomes import (
+    ClusterStatus,
+    HealthSummary,
+    HistoryRow,
+    MemberHealth,
+    MemberStatus,
+    NodeReceipt,
+    ReceiptStatus,
+)
 from bitnexus.node.protocol.receipts import receipt_shape
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.books.account_views import Scope
-    from bitnexus.node.protocol.outcomes import (
-        ClusterStatus,
-        HealthSummary,
-        HistoryRow,
-        MemberHealth,
-        NodeReceipt,
-        ReceiptStatus,
-    )
-    from bitnexus.node.runtime.administration import CommittedChange
+lazy from bitnexus.node.runtime.administration import CommittedChange
 
 _POSITION_TEXTS: Final = tuple(map(str, range(MAX_BLOCK_TRANSACTIONS)))
 _PAYLOAD_DECODER: Final = msgspec.msgpack.Decoder(Any)

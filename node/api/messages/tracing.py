@@ -3,12 +3,11 @@
 A request only records when it enters a phase. Durations are computed if it turns out to be slow.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import time
-from typing import TYPE_CHECKING, Final, Literal, get_args
+from collections.abc import Callable
+from typing import Final, Literal, get_args
 
 import msgspec
 
@@ -16,9 +15,6 @@ from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.system.limits.line_limiter import LineLimiter
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 SLOW_REQUEST_S: Final = 1.0
 

@@ -5,16 +5,16 @@ transactions that match its filter. Only a scoped stream encodes a decision agai
 author and the balances outside its scope.
 """
 
-from __future__ import annotations
-
+from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict
 
 from bitnexus.consensus.accounts.operations import FollowUp, LockPeriod
 from bitnexus.consensus.accounts.results import count_plain, decisions_in
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.transaction import (
     CLUSTER_USER_ID,
     MAX_KIND_BYTES,
@@ -26,26 +26,20 @@ from bitnexus.node.api.messages.fast_responses import posted_bodies
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.messages.query import TextParam
 from bitnexus.node.api.messages.reply import encode_json
+from bitnexus.node.api.messages.request import ApiRequest
 from bitnexus.node.api.messages.serializers import decision_item, history_item, time_text
+from bitnexus.node.books.account_reads import AccountReader
 from bitnexus.node.books.account_views import Recorded, group_place, kind_shown, signers_of
-from bitnexus.node.books.decision_sets import decided_positions
+from bitnexus.node.books.decision_sets import DecisionSet, decided_positions
+from bitnexus.node.keys.access import Users
 from bitnexus.node.protocol.account_types import Account, GroupPlace, encode_exact
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import Decided, HistoryRow, NodeReceipt
 from bitnexus.node.protocol.shapes import FilteredBlock
 from bitnexus.storage.index.recent import Place, id_of
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator, Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.api.messages.request import ApiRequest
-    from bitnexus.node.books.account_reads import AccountReader
-    from bitnexus.node.books.decision_sets import DecisionSet
-    from bitnexus.node.keys.access import Users
-
-    BlockRows = AsyncIterator[tuple[Place, Recorded, DecisionSet]]
-    """The decisions of several blocks, in the order of the chain."""
+type BlockRows = AsyncIterator[tuple[Place, Recorded, DecisionSet]]
+"""The decisions of several blocks, in the order of the chain."""
 
 FILTER_PARAMETERS: Final = (
     TextParam(

@@ -4,18 +4,14 @@ After a restore from backup, a subscriber may have received blocks that the chai
 Continuing from its position would skip the blocks that replace them.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.messages.query import IntParam, TextParam
-
-if TYPE_CHECKING:
-    from bitnexus.node.api.messages.request import ApiRequest
-    from bitnexus.node.runtime.node import Node
+from bitnexus.node.api.messages.request import ApiRequest
+from bitnexus.node.runtime.node import Node
 
 LAST_EVENT_ID: Final = "Last-Event-ID"
 _MAX_INDEX: Final = (1 << 63) - 1

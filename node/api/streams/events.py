@@ -13,18 +13,18 @@ streams with the oldest events are disconnected and can resume. At the stream li
 may evict a stream of the source that has the most (see `connection_limits`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from enum import Enum, auto
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 import msgspec
 
 from bitnexus.consensus.accounts.results import count_plain
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.decisions import has_decisions
 from bitnexus.node.api.messages.problems import (
     HANDLED_ERRORS,
@@ -35,8 +35,9 @@ from bitnexus.node.api.messages.problems import (
     make_problem,
     retryable_problem,
 )
-from bitnexus.node.api.messages.query import ChoiceParam
-from bitnexus.node.api.messages.reply import StreamReply, encode_json
+from bitnexus.node.api.messages.query import ChoiceParam, Parameter
+from bitnexus.node.api.messages.reply import StreamReply, Write, encode_json
+from bitnexus.node.api.messages.request import ApiRequest
 from bitnexus.node.api.messages.serializers import (
     BlockItem,
     block_detail,
@@ -47,42 +48,35 @@ from bitnexus.node.api.messages.serializers import (
 from bitnexus.node.api.streams.event_filter import (
     EVENT_END,
     FILTER_PARAMETERS,
+    BlockRows,
+    EncodedDecision,
+    EncodedTransaction,
+    TransactionFilter,
     encode_decisions,
     encode_rows,
     encode_simple,
     encode_start,
     read_filter,
 )
-from bitnexus.node.api.streams.event_position import POSITION_PARAMETERS, read_position
+from bitnexus.node.api.streams.event_position import (
+    POSITION_PARAMETERS,
+    StreamPosition,
+    read_position,
+)
 from bitnexus.node.books.decision_sets import in_blocks, in_sets
 from bitnexus.node.books.read_budget import RETURNED_BYTES
+from bitnexus.node.keys.access import ApiClient
 from bitnexus.node.protocol.account_types import encode_exact
 from bitnexus.node.protocol.outcomes import LedgerError, NoLeaderError
+from bitnexus.node.protocol.shapes import Problem
+from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.limits.connection_limits import ConnectionLimit
+from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 from bitnexus.node.system.limits.step_limiter import StepLimiter
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.api.messages.query import Parameter
-    from bitnexus.node.api.messages.reply import Write
-    from bitnexus.node.api.messages.request import ApiRequest
-    from bitnexus.node.api.streams.event_filter import (
-        BlockRows,
-        EncodedDecision,
-        EncodedTransaction,
-        TransactionFilter,
-    )
-    from bitnexus.node.api.streams.event_position import StreamPosition
-    from bitnexus.node.keys.access import ApiClient
-    from bitnexus.node.protocol.shapes import Problem
-    from bitnexus.node.runtime.node import Node
-    from bitnexus.node.system.limits.fair_scheduling import FairScheduler
-
-    _TakeTurn = Callable[[], Awaitable[None]]
-    _View: TypeAlias = "EventEncoding | TransactionFilter"
-    """A filter stands for `ROWS`, without the blocks that cannot match."""
+type _TakeTurn = Callable[[], Awaitable[None]]
+type _View = EventEncoding | TransactionFilter
+"""A filter stands for `ROWS`, without the blocks that cannot match."""
 
 HEARTBEAT_S: Final = 3.0
 """An idle stream sends a keep-alive after 3 to 4 s. Clients time out after 7 s."""

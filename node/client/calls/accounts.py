@@ -1,25 +1,20 @@
 """`AccountReader`: reads accounts by name, alone or in a shared request."""
 
-from __future__ import annotations
-
+from collections.abc import Awaitable, Iterable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from bitnexus.node.client.calls.arguments import LEDGER_PATH, path_segment, query_of
 from bitnexus.node.client.calls.coalescing import Coalescer
+from bitnexus.node.client.calls.session import Session
 from bitnexus.node.client.errors import NotFoundError, RejectedError, UsageError
+from bitnexus.node.client.policy.failover import Call
 from bitnexus.node.client.policy.messages import Request
 from bitnexus.node.client.policy.outcomes import decode_body
 from bitnexus.node.client.policy.urls import quote
 from bitnexus.node.protocol.account_types import Account, AccountPage
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Iterable, Sequence
-
-    from bitnexus.node.client.calls.session import Session
-    from bitnexus.node.client.policy.failover import Call
 
 ACCOUNTS: Final = LEDGER_PATH + "accounts"
 MAX_NAMES_BYTES: Final = 4000

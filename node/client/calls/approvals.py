@@ -1,11 +1,10 @@
 """Prepares a write for offline approval, and checks its signatures before it is submitted."""
 
-from __future__ import annotations
-
+from collections.abc import Iterable
 from contextlib import suppress
 from decimal import Decimal
 from fractions import Fraction
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from msgspec import UNSET, structs
 
@@ -13,9 +12,17 @@ from bitnexus.consensus.accounts import operations as terms
 from bitnexus.node.client import errors
 from bitnexus.node.client.calls import records
 from bitnexus.node.client.calls.arguments import LEDGER_PATH, as_id_bytes, path_segment, validating
+from bitnexus.node.client.calls.session import Session
 from bitnexus.node.client.calls.write_requests import operation_of
+from bitnexus.node.client.calls.writes import Writer
 from bitnexus.node.client.prepared import Prepared, PreparedGroup
-from bitnexus.node.protocol.account_types import Account, DeclinedError, PeriodLock, Transfer
+from bitnexus.node.protocol.account_types import (
+    Account,
+    DeclinedError,
+    PeriodLock,
+    Posting,
+    Transfer,
+)
 from bitnexus.node.protocol.input.identifiers import IdSource, id_to_uuid
 from bitnexus.node.protocol.input.operation_lists import OperationList
 from bitnexus.node.protocol.input.uuid7 import uuid_text
@@ -23,13 +30,6 @@ from bitnexus.node.protocol.input.write_methods import WriteMethods
 from bitnexus.node.protocol.operation_results import raise_group_decline
 from bitnexus.node.protocol.problem_kinds import ProblemKind, make_problem
 from bitnexus.node.protocol.shapes import Receipt, ReceiptLookup
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.node.client.calls.session import Session
-    from bitnexus.node.client.calls.writes import Writer
-    from bitnexus.node.protocol.account_types import Posting
 
 _WRITES: Final = (
     *("record_transaction", "open_account", "update_account", "lock_period"),

@@ -1,12 +1,10 @@
 """Validates the arguments of the client's methods, and converts them for a request."""
 
-from __future__ import annotations
-
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias, TypedDict
+from typing import Final, Literal, TypedDict
 from uuid import UUID
 
 import msgspec
@@ -15,6 +13,8 @@ from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.client.errors import InvalidContentError, NotFoundError, UsageError
 from bitnexus.node.client.policy.urls import quote
 from bitnexus.node.protocol.input.identifiers import (
+    HashLike,
+    IdLike,
     describe_id,
     id_to_bytes,
     to_hash,
@@ -23,19 +23,14 @@ from bitnexus.node.protocol.input.identifiers import (
 from bitnexus.node.protocol.input.operations import AmountLike, amount_text
 from bitnexus.node.protocol.input.texts import plain_text
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from bitnexus.node.protocol.input.identifiers import HashLike, IdLike
-
 LEDGER_PATH: Final = "/api/v1/ledger/"
 _ENDLESS_S: Final = 1e9
 
-Order = Literal["desc", "asc"]
-Moment: TypeAlias = date | str
+type Order = Literal["desc", "asc"]
+type Moment = date | str
 """A date, a datetime, or either as text in the format of the HTTP API."""
-Consistency = Literal["linearizable", "local"]
-MetadataValue = str | int | float | bool | Decimal
+type Consistency = Literal["linearizable", "local"]
+type MetadataValue = str | int | float | bool | Decimal
 
 
 class SearchFilters(TypedDict, total=False):

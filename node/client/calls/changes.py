@@ -6,11 +6,9 @@ refusal. Otherwise the outcome is reported as unknown. To make that rare, the cl
 that the node is alive, because a frozen node would accept the request and never respond.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import urljoin
 
 import msgspec
@@ -18,20 +16,18 @@ import msgspec
 from bitnexus.consensus.membership.rules import TRANSIENT_REFUSALS
 from bitnexus.node.client import errors
 from bitnexus.node.client.calls.arguments import checking_arguments, moment_text, path_segment
+from bitnexus.node.client.calls.session import Session
 from bitnexus.node.client.environment import check_plain_http
 from bitnexus.node.client.errors import ProtocolError, UnknownChangeFateError, UsageError
 from bitnexus.node.client.policy import failover, outcomes
 from bitnexus.node.client.policy.failover import Attempt, Call, Effect, Failure
 from bitnexus.node.client.policy.messages import ReadError, Request, Response
 from bitnexus.node.client.policy.urls import origin_of
+from bitnexus.node.client.transport.http_transport import HttpTransport
 from bitnexus.node.protocol import token_types
 from bitnexus.node.protocol.input.texts import plain_text
 from bitnexus.node.protocol.problem_kinds import ProblemKind
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX, TOKENS_PATH, TokensChanged, digest_of
-
-if TYPE_CHECKING:
-    from bitnexus.node.client.calls.session import Session
-    from bitnexus.node.client.transport.http_transport import HttpTransport
 
 MAX_MOVES: Final = 3
 """The maximum number of redirects to follow in one attempt."""

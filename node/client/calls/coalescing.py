@@ -8,12 +8,11 @@ A shared request delivers only the outcomes that a call would also get alone. In
 the call continues alone in its caller's task, with its own deadline and the attempts so far.
 """
 
-from __future__ import annotations
-
 import math
+from collections.abc import Awaitable, Callable, Sequence
 from copy import copy
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 lazy import asyncio
 
 import msgspec
@@ -21,13 +20,8 @@ import msgspec
 from bitnexus.node.client.errors import ProtocolError, RejectedError, UnavailableError
 from bitnexus.node.client.policy.failover import Call, Failure
 from bitnexus.node.client.policy.outcomes import DECIDED, outcome_of, worst_of
+from bitnexus.node.client.transport.http_transport import Transport
 from bitnexus.node.protocol.shapes import Problem
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
-
-    from bitnexus.node.client.transport.http_transport import Transport
-
 
 MAX_REQUESTS: Final = 2
 """The in-flight limit. With two, one request runs while the other's results are delivered."""
@@ -48,7 +42,7 @@ class _Entry[Item](msgspec.Struct):
     item: Item
     size_bytes: int
     call: Call
-    outcome: asyncio.Future[Any]
+    outcome: "asyncio.Future[Any]"  # noqa: UP037 - keeps the import lazy
     """The result, or the `Call` if the item continues alone."""
 
     def settle(self, outcome: object) -> None:

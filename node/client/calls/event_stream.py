@@ -5,12 +5,11 @@ the node checks the hash on each connect instead. `EventReader` parses WHATWG `t
 except for byte order marks, NUL in an id and bare carriage returns, which nodes never send.
 """
 
-from __future__ import annotations
-
 import re
+from collections.abc import AsyncGenerator, Mapping
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -18,14 +17,10 @@ from bitnexus.node.client.errors import PositionError, UsageError
 from bitnexus.node.client.policy.failover import Call, Failure
 from bitnexus.node.client.policy.messages import ReadError, Request
 from bitnexus.node.client.policy.outcomes import problem_of, refusal
+from bitnexus.node.client.transport.http11 import Connection
 from bitnexus.node.protocol.problem_kinds import TYPE_PREFIX, ProblemKind
 from bitnexus.node.protocol.shapes import BlockDetail, BlockSummary
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Mapping
-
-    from bitnexus.node.client.calls.session import Session
-    from bitnexus.node.client.transport.http11 import Connection
+lazy from bitnexus.node.client.calls.session import Session
 
 
 class _Block(Protocol):

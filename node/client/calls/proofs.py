@@ -1,32 +1,27 @@
 """Fetches proofs and signed heads, and verifies them without trusting the node."""
 
-from __future__ import annotations
-
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from io import BytesIO
-from typing import TYPE_CHECKING, BinaryIO
+from typing import BinaryIO
 
 import msgspec
 
 from bitnexus.node.client.calls import arguments
 from bitnexus.node.client.calls.arguments import LEDGER_PATH, Moment, as_uuid, query_of
 from bitnexus.node.client.errors import NotFoundError, NotProvedError, ProtocolError, UsageError
+from bitnexus.node.client.policy.messages import Response
 from bitnexus.node.proofs import decisions, shapes, verify
 from bitnexus.node.proofs.errors import PolicyError
 from bitnexus.node.proofs.policy import Policy
 from bitnexus.node.proofs.signed_head import Head, HeadError, SignedHead, parse_head
 from bitnexus.node.proofs.statements import ProvedEntry, ProvedStatement, StatementVerifier
 from bitnexus.node.proofs.verify import ProofError
+from bitnexus.node.protocol.input.identifiers import HashLike, IdLike
 from bitnexus.node.protocol.input.times import By, basis_for, parse_moment
 from bitnexus.node.protocol.public_keys import to_public_key
 from bitnexus.node.protocol.shapes import BlockDetail, MemberList
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
-
-    from bitnexus.node.client.calls.session import Session
-    from bitnexus.node.client.policy.messages import Response
-    from bitnexus.node.protocol.input.identifiers import HashLike, IdLike
+lazy from bitnexus.node.client.calls.session import Session
 
 
 class Prover:

@@ -1,7 +1,5 @@
 """Validates plain records, builds their requests and decodes their receipts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, Final, cast

@@ -1,9 +1,8 @@
 """`Session`: a client's transport and timeouts, and the requests on which all its methods build."""
 
-from __future__ import annotations
-
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -12,19 +11,15 @@ from bitnexus.node.client.calls.arguments import as_hash, as_seconds, query_of
 from bitnexus.node.client.environment import CLUSTER_ID_VARIABLE, INCARNATION_VARIABLE
 from bitnexus.node.client.errors import UsageError
 from bitnexus.node.client.policy.cluster_pin import ClusterPin
+from bitnexus.node.client.policy.failover import Call
 from bitnexus.node.client.policy.messages import Request, Response
 from bitnexus.node.client.policy.outcomes import accepted, decode_body
 from bitnexus.node.client.policy.urls import origin_of
 from bitnexus.node.client.tracing import traced
 from bitnexus.node.client.transport.connector import Connector, Driver, TrustStore
 from bitnexus.node.client.transport.http_transport import HttpTransport, Transport
+from bitnexus.node.protocol.input.identifiers import HashLike
 from bitnexus.node.protocol.shapes import Cluster
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-
-    from bitnexus.node.client.policy.failover import Call
-    from bitnexus.node.protocol.input.identifiers import HashLike
 
 
 class Session:

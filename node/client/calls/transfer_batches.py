@@ -5,10 +5,9 @@ of the builders, and declines a batch that it cannot show to be valid. The calle
 transfers, which reports every error. Tests hold the two paths equal.
 """
 
-from __future__ import annotations
-
 import datetime as dt
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -19,6 +18,7 @@ from bitnexus.consensus.accounts.operations import (
     MAX_HOLD_S,
     MAX_MEMO_BYTES,
     MAX_REFERENCE_BYTES,
+    Posting,
     check_date,
     debited_accounts,
 )
@@ -32,11 +32,6 @@ from bitnexus.node.protocol.input.account_requests import (
 from bitnexus.node.protocol.input.identifiers import IdSource
 from bitnexus.node.protocol.input.operations import id_of_key, operation_id_bytes
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_text, uuid_texts
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.accounts.operations import Posting
 
 _ENCODER: Final = msgspec.json.Encoder()
 _MSGPACK: Final = msgspec.msgpack.Encoder()

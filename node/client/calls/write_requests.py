@@ -1,8 +1,6 @@
 """Converts an operation's canonical bytes to the HTTP request from which a node rebuilds them."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from uuid import UUID
 
 import msgspec
@@ -13,14 +11,11 @@ from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.transaction import decode_transaction
 from bitnexus.node.client.calls.arguments import LEDGER_PATH, path_segment
 from bitnexus.node.client.policy.messages import Request
+from bitnexus.node.protocol.input.identifiers import IdSource
+from bitnexus.node.protocol.input.operation_lists import Draft
 from bitnexus.node.protocol.input.signing import listed_signatures
 from bitnexus.node.protocol.input.times import time_text
 from bitnexus.node.protocol.input.uuid7 import uuid_text
-
-if TYPE_CHECKING:
-    from bitnexus.node.protocol.input.identifiers import IdSource
-    from bitnexus.node.protocol.input.operation_lists import Draft
-
 
 _COLLECTIONS: Final[dict[type, str]] = {
     terms.TransferTerms: LEDGER_PATH + "transfers",

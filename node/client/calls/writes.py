@@ -3,12 +3,11 @@
 A write is validated and gets its id before the first attempt, so all attempts have one outcome.
 """
 
-from __future__ import annotations
-
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -19,8 +18,10 @@ from bitnexus.node.client import errors
 from bitnexus.node.client.calls import records
 from bitnexus.node.client.calls.arguments import LEDGER_PATH, validating
 from bitnexus.node.client.calls.coalescing import MAX_TOGETHER, MAX_TOGETHER_BYTES, Coalescer
+from bitnexus.node.client.calls.session import Session
 from bitnexus.node.client.calls.transfer_batches import plain_batch
 from bitnexus.node.client.calls.write_requests import member_of, request_of, single_request
+from bitnexus.node.client.policy.failover import Call
 from bitnexus.node.client.policy.messages import Request, Response
 from bitnexus.node.client.policy.outcomes import (
     RETRIED,
@@ -34,17 +35,11 @@ from bitnexus.node.protocol.account_types import Account, DeclinedError, Replaye
 from bitnexus.node.protocol.input import account_requests, operation_lists
 from bitnexus.node.protocol.input.account_requests import NewTransfer, check_batch_size
 from bitnexus.node.protocol.input.identifiers import IdSource, warn_if_ambiguous
+from bitnexus.node.protocol.input.operation_lists import Draft
 from bitnexus.node.protocol.input.signing import KeyedSigners, listed_signatures, sign_all
 from bitnexus.node.protocol.input.uuid7 import uuid_texts
 from bitnexus.node.protocol.operation_results import DeclinedTransfer, OperationResult
 from bitnexus.node.protocol.shapes import NewTransaction, Receipt
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
-
-    from bitnexus.node.client.calls.session import Session
-    from bitnexus.node.client.policy.failover import Call
-    from bitnexus.node.protocol.input.operation_lists import Draft
 
 _TRANSFER: Final = msgspec.json.Decoder(Transfer)
 _SHARED_SHAPES: Final = (Transfer, Account)

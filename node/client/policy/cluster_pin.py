@@ -6,17 +6,12 @@ incarnation only if that incarnation descends from the pinned one, and skips all
 HTTP request also carries both values, so any other node rejects the request without processing it.
 """
 
-from __future__ import annotations
-
+from collections.abc import Iterable, Sequence
 from threading import RLock
-from typing import TYPE_CHECKING
 lazy import logging
 
 from bitnexus.node.client.errors import ClusterMismatchError
 from bitnexus.node.protocol.problem_kinds import ProblemKind, make_problem
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
 
 
 class ClusterPin:

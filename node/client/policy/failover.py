@@ -7,8 +7,6 @@
 4. Each response names its node and the nodes that the cluster prefers. The client never polls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
 from functools import lru_cache

@@ -4,8 +4,6 @@ HTTP/1.1 matches responses to requests only by their order. The transport theref
 request id and the subject with the request before it lets another call use the connection.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Final

@@ -1,9 +1,8 @@
 """Maps responses to results and errors, for single writes, batches and shared requests alike."""
 
-from __future__ import annotations
-
 import re
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
 from uuid import UUID
 lazy from email.utils import formatdate, mktime_tz, parsedate_tz
 
@@ -18,10 +17,6 @@ from bitnexus.node.protocol.account_shapes import FailedTransfer, decline_of
 from bitnexus.node.protocol.account_types import DeclinedError
 from bitnexus.node.protocol.problem_kinds import TYPE_PREFIX, ProblemKind
 from bitnexus.node.protocol.shapes import Problem
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
 
 RETRIED: Final = frozenset({408, 429, *range(500, 1000)})
 """The status codes after which another attempt may succeed. Proxies use many 5xx codes."""

@@ -1,7 +1,5 @@
 """Parses the URLs of nodes, and keeps their passwords out of messages."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Final, NamedTuple

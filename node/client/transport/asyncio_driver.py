@@ -1,13 +1,13 @@
 """The `Driver` of `LedgerClient`: each attempt is a task of the application's event loop."""
 # ruff: noqa: D102 - `Driver` and `Stream` document the methods
 
-from __future__ import annotations
-
 import asyncio
 import os
+from collections.abc import Callable, Collection, Coroutine
 from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from ssl import SSLContext
+from typing import Any
 from weakref import WeakSet
 
 lazy from aiohappyeyeballs import start_connection
@@ -20,10 +20,6 @@ from bitnexus.node.client.transport.connector import (
     acknowledged_bytes,
 )
 from bitnexus.node.client.transport.http11 import READ_BYTES
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Coroutine
-    from ssl import SSLContext
 
 
 class AsyncioStream:

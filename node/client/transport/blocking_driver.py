@@ -8,8 +8,6 @@ connections. No handler here mistakes it for "try again", which would send bytes
 """
 # ruff: noqa: D102 - `Driver` and `Stream` document the methods
 
-from __future__ import annotations
-
 import errno
 import os
 import queue
@@ -17,12 +15,12 @@ import select
 import socket
 import time
 import weakref
-from collections.abc import Coroutine
+from collections.abc import Callable, Collection, Coroutine, Generator
 from functools import partial
 from math import inf
 from time import monotonic
 from types import coroutine
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 lazy import ssl
 
 import msgspec
@@ -35,12 +33,9 @@ from bitnexus.node.client.transport.connector import (
 )
 from bitnexus.node.client.transport.http11 import READ_BYTES
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Generator
-
-    _Events = dict[int, int]
-    """The events of each file descriptor."""
-    type _Waiting[Value] = Generator[tuple[_Events, float], _Events | None, Value]
+type _Events = dict[int, int]
+"""The events of each file descriptor."""
+type _Waiting[Value] = Generator[tuple[_Events, float], _Events | None, Value]
 
 _CONNECTING: Final = (0, errno.EINPROGRESS, errno.EWOULDBLOCK, errno.EINTR)
 _READ: Final = 1  # POLLIN and POLLOUT, which Windows lacks

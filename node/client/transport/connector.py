@@ -4,28 +4,22 @@ A lookup cannot be interrupted, so it gets its own thread. In a thread pool, the
 hanging name would block the other nodes' names and the application's own work.
 """
 
-from __future__ import annotations
-
 import os
 import sys
+from collections.abc import Callable, Collection, Coroutine
 from contextlib import suppress
 from importlib import import_module
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 lazy import socket
 lazy import ssl
 lazy from pathlib import Path
 
+from bitnexus.node.client.policy.failover import Attempt
 from bitnexus.node.client.policy.messages import ConnectError
 from bitnexus.node.client.policy.urls import origin_of
+from bitnexus.node.client.transport.http11 import Stream
 from bitnexus.node.protocol.input.texts import plain_text
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Coroutine
-
-    from bitnexus.node.client.policy.failover import Attempt
-    from bitnexus.node.client.transport.http11 import Stream
-
 
 MAX_IN_FLIGHT: Final = 100
 """The limit on a client's concurrent reads, and the separate limit on its concurrent writes."""

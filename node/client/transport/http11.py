@@ -4,26 +4,20 @@ A response may come through a reverse proxy, so its body may have a Content-Leng
 end with the connection (RFC 9112 §6). A general HTTP library costs more than a whole call.
 """
 
-from __future__ import annotations
-
 import re
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import lru_cache
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 import msgspec
 
+from bitnexus.node.client.policy.failover import Attempt
 from bitnexus.node.client.policy.messages import ReadError, Response
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from bitnexus.node.client.policy.failover import Attempt
-
-    Connect = Callable[[Attempt], Awaitable["Stream"]]
-    """Opens a stream to an attempt's URL. Raises ConnectError."""
+type Connect = Callable[[Attempt], Awaitable[Stream]]
+"""Opens a stream to an attempt's URL. Raises ConnectError."""
 
 READ_BYTES: Final = 1 << 16
 _MAX_HEAD_BYTES: Final = 100 << 10

@@ -1,16 +1,15 @@
 """Runs the attempts that a `Call` asks for. Both drivers share this loop."""
 
-from __future__ import annotations
-
 import os
 import re
 from base64 import b64encode
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from itertools import count
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
+from typing import Any, Final, NoReturn, Protocol
 
 import msgspec
 
@@ -18,6 +17,7 @@ from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node import VERSION
 from bitnexus.node.client.errors import UnavailableError, UsageError
 from bitnexus.node.client.policy import outcomes
+from bitnexus.node.client.policy.cluster_pin import ClusterPin
 from bitnexus.node.client.policy.failover import Attempt, Call, Effect, Failure, Nodes
 from bitnexus.node.client.policy.messages import (
     OK,
@@ -31,20 +31,12 @@ from bitnexus.node.client.policy.messages import (
 )
 from bitnexus.node.client.policy.urls import hide_passwords, origin_of, quote
 from bitnexus.node.client.tracing import context_headers, current_traces
-from bitnexus.node.client.transport.connector import MAX_IN_FLIGHT
-from bitnexus.node.client.transport.http11 import Connection, Pool
+from bitnexus.node.client.transport.connector import MAX_IN_FLIGHT, Driver
+from bitnexus.node.client.transport.http11 import Connect, Connection, Pool
 from bitnexus.node.protocol import problem_kinds as names
 from bitnexus.node.protocol.input.texts import plain_text
 from bitnexus.node.protocol.json_types import Hash
 from bitnexus.node.protocol.shapes import MAX_TIMEOUT_MS
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable, Sequence
-
-    from bitnexus.node.client.policy.cluster_pin import ClusterPin
-    from bitnexus.node.client.transport.connector import Driver
-    from bitnexus.node.client.transport.http11 import Connect
-
 
 TICK_S: Final = 0.1
 """A waiting call checks this often for a failure of its node, a close and a pending signal."""

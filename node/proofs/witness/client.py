@@ -1,23 +1,20 @@
 """The configured witnesses of a node, and the HTTP request that submits a head to a witness."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from urllib.parse import SplitResult, urlsplit
 
+lazy import httptools
+
 from bitnexus.node import VERSION
-from bitnexus.node.config import NODE_FILE, ConfigError
-from bitnexus.node.proofs.cosignatures import MAX_WITNESSES, parse_vkey
+from bitnexus.node.config import NODE_FILE, ConfigError, NodeConfig
+from bitnexus.node.proofs.cosignatures import MAX_WITNESSES, VerifierKey, parse_vkey
 from bitnexus.node.proofs.witness.protocol import ADD_CHECKPOINT
 from bitnexus.node.protocol.input.signing import FileSigner
-
-if TYPE_CHECKING:
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.proofs.cosignatures import VerifierKey
+lazy from bitnexus.node.proofs.witness.messages import Message
 
 TIMEOUT_S: Final = 10.0
 _URL: Final = re.compile(r"https?://([\w.-]+|\[[0-9a-f:]+\])(:[0-9]+)?(/[\w.~%+:=/-]*)?", re.ASCII)
@@ -51,10 +48,6 @@ class WitnessClient:
             raise WitnessError(f"the request to {self.url.geturl()} failed: {error}") from error
 
     async def _post(self, body: bytes) -> tuple[int, str]:
-        import httptools  # a starting node loads it later, while its index process starts
-
-        from bitnexus.node.proofs.witness.messages import Message
-
         head = (
             f"POST {self.url.path}{ADD_CHECKPOINT} HTTP/1.1\r\nhost: {self.url.netloc}\r\n"
             f"user-agent: bitnexus/{VERSION}\r\ncontent-length: {len(body)}\r\n"

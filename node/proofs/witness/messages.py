@@ -1,13 +1,9 @@
 """Reads one HTTP/1.1 request or response of limited size from an asyncio stream."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+import asyncio
+from typing import Final
 
 import httptools
-
-if TYPE_CHECKING:
-    import asyncio
 
 MAX_MESSAGE_BYTES: Final = 96 << 10
 """The limit on headers and body together. It allows for the largest head and its proof."""

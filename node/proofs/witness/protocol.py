@@ -6,22 +6,22 @@ old <the size of the witness's latest head>
 <the signed head>
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
 import msgspec
 
 from bitnexus.consensus.block import HASH_BYTES
-from bitnexus.node.proofs.signed_head import MAX_NOTE_BYTES, HeadError, from_base64, parse_head
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.node.proofs.signed_head import SignedHead
+from bitnexus.node.proofs.signed_head import (
+    MAX_NOTE_BYTES,
+    HeadError,
+    SignedHead,
+    from_base64,
+    parse_head,
+)
 
 ADD_CHECKPOINT: Final = "/add-checkpoint"
 SIZE_TYPE: Final = "text/x.tlog.size"

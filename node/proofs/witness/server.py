@@ -1,22 +1,16 @@
 """The HTTP server of a witness. It needs no authentication, because every head is signed."""
 
-from __future__ import annotations
-
 import asyncio
+import socket
 from contextlib import suppress
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import httptools
 
 from bitnexus.node.proofs.witness.messages import Message, TooLargeError
 from bitnexus.node.proofs.witness.protocol import ADD_CHECKPOINT
-from bitnexus.node.proofs.witness.witness import Response, origin_hash
-
-if TYPE_CHECKING:
-    import socket
-
-    from bitnexus.node.proofs.witness.witness import Witness
+from bitnexus.node.proofs.witness.witness import Response, Witness, origin_hash
 
 MAX_CONNECTIONS: Final = 256
 """A further connection replaces the oldest, so idle connections cannot lock a log out."""

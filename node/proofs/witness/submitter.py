@@ -8,31 +8,25 @@ In each round, all witnesses that are not busy or backing off receive the same h
 cosignatures can therefore be combined, and a slow witness delays no other witness.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, NoReturn
+from random import Random
+from typing import Final, NoReturn
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.proofs.cosignatures import verify_cosignatures
 from bitnexus.node.proofs.errors import NotWitnessedError
+from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.node.proofs.signed_head import HeadError, key_id, parse_head, signature_line
-from bitnexus.node.proofs.witness.client import WitnessError
+from bitnexus.node.proofs.witness.client import WitnessClient, WitnessError
 from bitnexus.node.proofs.witness.protocol import MAX_SIGNATURES, SIZE_LINE, encode_submission
+from bitnexus.node.protocol.input.signing import FileSigner
 from bitnexus.node.protocol.outcomes import LedgerError
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import StorageError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Sequence
-    from random import Random
-
-    from bitnexus.node.proofs.make import ProofBuilder
-    from bitnexus.node.proofs.witness.client import WitnessClient
-    from bitnexus.node.protocol.input.signing import FileSigner
 
 POLL_S: Final = 0.25
 MAX_BACKOFF_S: Final = 60.0

@@ -12,12 +12,12 @@ each log has at most these two files. A client therefore cannot fill the disk.
 cannot roll the latest head back. The directory's lock excludes a second process.
 """
 
-from __future__ import annotations
-
 import time
+from collections.abc import Callable
 from hashlib import sha256
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, NamedTuple
+from pathlib import Path
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -30,20 +30,20 @@ from bitnexus.node.proofs.signed_head import (
     KEY_ID_BYTES,
     Head,
     HeadError,
+    SignedHead,
     parse_head,
     signature_line,
 )
-from bitnexus.node.proofs.witness.protocol import FORK_FORMAT, SIZE_TYPE, Fork, decode_submission
+from bitnexus.node.proofs.witness.protocol import (
+    FORK_FORMAT,
+    SIZE_TYPE,
+    Fork,
+    Submission,
+    decode_submission,
+)
 from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
-    from bitnexus.node.proofs.signed_head import SignedHead
-    from bitnexus.node.proofs.witness.protocol import Submission
 
 SETTINGS_FILE: Final = "witness.toml"
 KEY_FILE: Final = "witness.key"

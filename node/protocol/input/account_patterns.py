@@ -1,7 +1,5 @@
 """Patterns that select accounts by the segments of their names, such as `*:wallet`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Final, Self

@@ -1,8 +1,6 @@
 """The JSON bodies of account requests, shared by server, clients, `Node` and OpenAPI."""
 
-from __future__ import annotations
-
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
 import msgspec
@@ -13,10 +11,17 @@ from bitnexus.consensus.accounts.operations import (
     MAX_BATCH_BYTES,
     MAX_BATCH_OPERATIONS,
     MAX_SOURCES,
+    Draw,
+    Posting,
 )
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.protocol.account_types import Day
+from bitnexus.node.protocol.input.identifiers import IdLike
 from bitnexus.node.protocol.input.operations import (
+    AmountLike,
+    DateLike,
+    FollowUpKind,
+    InstantLike,
     amount_text,
     draw_of,
     follow_up_operation,
@@ -30,19 +35,8 @@ from bitnexus.node.protocol.input.operations import (
 from bitnexus.node.protocol.input.signing import attach_signatures
 from bitnexus.node.protocol.json_types import Payload, Shape, Signatures
 
+type Line = tuple[str, AmountLike, str]
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from bitnexus.consensus.accounts.operations import Draw, Posting
-    from bitnexus.node.protocol.input.identifiers import IdLike
-    from bitnexus.node.protocol.input.operations import (
-        AmountLike,
-        DateLike,
-        FollowUpKind,
-        InstantLike,
-    )
-
-    Line = tuple[str, AmountLike, str]
     _Id = IdLike
     _Instant = InstantLike
     _Amount = AmountLike

@@ -5,17 +5,13 @@ digits: `99999999999999.99` becomes `99999999999999.98`. Such a number is reject
 must not change an amount. Integers are stored as integers and have their own limits.
 """
 
-from __future__ import annotations
-
 import json
 import re
+from collections.abc import Sequence
 from decimal import Decimal
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.block import TRANSACTION_ID_BYTES
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _SHORT_DIGITS: Final = 15
 """A normal 64-bit float preserves any number with at most this many significant digits."""

@@ -3,22 +3,21 @@
 HTTP and the command line return text. Proofs and the embedded node return bytes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import unicodedata
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 from uuid import UUID
+lazy import logging
 
 import msgspec
 
 from bitnexus.node.protocol.input.references import uuid8
 
-IdLike: TypeAlias = UUID | str | bytes
+type IdLike = UUID | str | bytes
 """A transaction id: a UUID, its text, or its 16 bytes. An account operation takes any text."""
-HashLike: TypeAlias = str | bytes
+type HashLike = str | bytes
 """A block hash, cluster id or public key: 64 hex digits, or 32 bytes."""
 
 MAX_TEXT_ID_BYTES: Final = 256
@@ -102,8 +101,6 @@ def warn_if_ambiguous(given: object) -> None:
         return
     is_new = given not in _warned_ids and len(_warned_ids) < _MAX_WARNINGS
     if is_new and not re.fullmatch(_STANDARD_UUID, given):
-        import logging
-
         _warned_ids.add(given)
         logging.getLogger("bitnexus").warning(
             "The id %.80a is read as the UUID %s, so an id with the same digits and other "

@@ -5,8 +5,6 @@ input that a ledger must reject. This scanner reads tokens without building valu
 a fixed number of tokens.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -4,19 +4,18 @@ Each function returns canonical bytes or raises InvalidTransactionError with the
 bytes depend only on the request, so that a retry at any node is recognized.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import hashlib
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, TypeVar, Unpack
+from typing import Any, Final, Literal, TypedDict, Unpack
 
 import msgspec
 from msgspec import UNSET, UnsetType
+lazy from nacl.bindings import crypto_core_ed25519_is_valid_point
 
 from bitnexus.consensus.accounts.amounts import (
     MAX_DIGITS,
@@ -39,6 +38,7 @@ from bitnexus.consensus.accounts.operations import (
     Posting,
     Reverse,
     Signers,
+    Terms,
     TransferTerms,
     Update,
     Void,
@@ -51,27 +51,20 @@ from bitnexus.consensus.accounts.operations import (
 from bitnexus.consensus.currencies import DECIMALS
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import MAX_USER_ID_BYTES, check_text
-from bitnexus.node.protocol.input.identifiers import id_to_bytes
+from bitnexus.node.protocol.input.identifiers import IdLike, id_to_bytes
 from bitnexus.node.protocol.input.references import uuid8
 from bitnexus.node.protocol.input.times import parse_moment
 from bitnexus.node.protocol.input.user_names import name_fault
 from bitnexus.node.protocol.input.uuid7 import id_bytes, new_transaction_id
 from bitnexus.node.protocol.public_keys import to_public_key
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from bitnexus.consensus.accounts.operations import Terms
-    from bitnexus.node.protocol.input.identifiers import IdLike
-
 AmountLike = str | Decimal | int
 DateLike = str | dt.date
 InstantLike = str | dt.datetime
 """A time with a time zone."""
-FollowUpKind = Literal["capture", "void", "reverse", "increase"]
-KeyLike = str | bytes
+type FollowUpKind = Literal["capture", "void", "reverse", "increase"]
+type KeyLike = str | bytes
 """An Ed25519 public key, as 64 hex digits, 32 bytes, PEM or DER."""
-_Value = TypeVar("_Value")
 
 MAX_KEY_BYTES: Final = 1024
 _SMALL_DECIMAL: Final = re.compile(r"-?[0-9](\.[0-9]{1,17})?E-[0-9]{1,2}")
@@ -344,8 +337,6 @@ def amount_text(field: str, amount: object) -> str:
 
 def public_key(field: str, key: object) -> bytes:
     """Convert an Ed25519 public key. Rejects most mistyped keys, which could lock an account."""
-    from nacl.bindings import crypto_core_ed25519_is_valid_point
-
     try:
         raw = to_public_key(key)
     except ValueError as error:
@@ -468,7 +459,7 @@ def _encode(
         raise InvalidTransactionError(field, error.detail) from None
 
 
-def _typed(field: str, value: object, wanted: type[_Value]) -> _Value:
+def _typed[Value](field: str, value: object, wanted: type[Value]) -> Value:
     if type(value) is wanted:
         return value
     if not isinstance(value, wanted) or (isinstance(value, bool) and wanted is int):
@@ -477,5 +468,5 @@ def _typed(field: str, value: object, wanted: type[_Value]) -> _Value:
     return value
 
 
-def _optional(field: str, value: object, wanted: type[_Value]) -> _Value | None:
+def _optional[Value](field: str, value: object, wanted: type[Value]) -> Value | None:
     return None if value is None else _typed(field, value, wanted)

@@ -4,8 +4,6 @@ The same user and reference always give the same id, so the transaction is recor
 Different users can use the same reference. Imports and `Idempotency-Key` both use this scheme.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 

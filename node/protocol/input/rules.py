@@ -6,16 +6,10 @@ read does not find its id. A pending id does not count, because its transaction 
 and the invalid transaction would then take its place.
 """
 
-from __future__ import annotations
+from collections.abc import Iterable
+from typing import NamedTuple, Protocol
 
-from typing import TYPE_CHECKING, NamedTuple, Protocol
-
-from bitnexus.node.protocol.outcomes import TransactionState
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from bitnexus.node.protocol.outcomes import ReceiptStatus
+from bitnexus.node.protocol.outcomes import ReceiptStatus, TransactionState
 
 
 class ReceiptReader(Protocol):

@@ -1,23 +1,20 @@
 """Signers, and the signatures of a request in their JSON form, for the API, clients and `Node`."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat
 from binascii import a2b_base64, b2a_base64
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Protocol, Self, TypeAlias
+from typing import Final, Protocol, Self
+
+lazy from nacl.signing import SigningKey
 
 from bitnexus.consensus.accounts.operations import SIGNATURE_BYTES, Signature
 from bitnexus.consensus.accounts.signatures import signatures_of, signed_bytes, with_signatures
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.protocol.json_types import NewSignature
 from bitnexus.node.protocol.public_keys import to_public_key
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _SEED_BYTES: Final = 32
 _PKCS8_START: Final = bytes.fromhex("302e020100300506032b657004220420")
@@ -39,8 +36,8 @@ class Signer(Protocol):
         """Return the 64-byte signature. This runs on worker threads, so it may block."""
 
 
-SignerLike: TypeAlias = Signer | Iterable[Signer] | None
-KeyedSigners: TypeAlias = dict[bytes, Signer]
+type SignerLike = Signer | Iterable[Signer] | None
+type KeyedSigners = dict[bytes, Signer]
 """Signers by their public key, which is read only once."""
 
 
@@ -58,8 +55,6 @@ class FileSigner:
             raise ValueError(f"{file} is not an unencrypted Ed25519 private key in PKCS#8 PEM")
         if os.name == "posix" and mode & stat.S_IRWXO:
             raise ValueError(f"{file} is accessible to all users: run chmod 600 on it")
-        from nacl.signing import SigningKey
-
         self._key = SigningKey(seed)
         self.public_key = bytes(self._key.verify_key).hex()
 

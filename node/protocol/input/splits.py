@@ -1,7 +1,5 @@
 """Divides an amount in proportion to weights, without losing or creating a unit."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from decimal import Decimal
 

@@ -1,7 +1,5 @@
 """Parses the days and times that select a part of the chain. Days are in UTC by default."""
 
-from __future__ import annotations
-
 import datetime as dt
 import re
 from functools import lru_cache
@@ -10,9 +8,9 @@ from zoneinfo import ZoneInfo
 
 from bitnexus.node.protocol.input.texts import plain_text
 
-TimeLike = str | dt.date | dt.datetime
+type TimeLike = str | dt.date | dt.datetime
 """A day, or a time with a time zone."""
-By = Literal["time", "date"]
+type By = Literal["time", "date"]
 """Whether a query selects by recording time or by booking date."""
 
 FORM: Final = "a day such as 2026-12-20 (UTC), or an RFC 3339 time such as 2026-12-20T14:30:00Z"

@@ -5,15 +5,11 @@ browser cannot put in a URL, is rejected and never silently normalized. These ru
 the chain format. Transactions from older releases stay readable, and their retries get receipts.
 """
 
-from __future__ import annotations
-
 import unicodedata
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from typing import Final
 
 from bitnexus.consensus.transaction import CLUSTER_USER_ID
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _DOTS: Final = frozenset({".", ".."})
 _SPECIAL: Final = _DOTS | {CLUSTER_USER_ID}

@@ -4,20 +4,16 @@ Time-ordered ids improve index locality, because new keys sort last. Unlike with
 tests can inject the clock and the entropy source.
 """
 
-from __future__ import annotations
-
 import os
 import time
 import uuid
+from collections.abc import Callable, Iterator, Sequence
 from struct import Struct, iter_unpack, unpack
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.protocol.input.identifiers import IdLike, to_uuid
 from bitnexus.node.protocol.input.references import id_of_reference
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
 
 KEY_ADVICE: Final = "To identify a plain record by your own text, use `key` instead"
 _COUNTER_BITS: Final = 12

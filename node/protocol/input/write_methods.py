@@ -2,35 +2,36 @@
 
 # ruff: noqa: A002, PLR0913 - each field of a request is an argument with the same name
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
-from contextlib import nullcontext
-from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar, Unpack
+from collections.abc import Awaitable, Collection, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from typing import Literal, NamedTuple, Unpack
 
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.protocol.account_types import Account, DeclinedError, PeriodLock, Transfer
 from bitnexus.node.protocol.input import operations
-from bitnexus.node.protocol.input.account_requests import requested_movement, requested_postings
-from bitnexus.node.protocol.input.identifiers import IdSource, id_to_uuid, warn_if_ambiguous
-from bitnexus.node.protocol.input.operations import UNCHANGED
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Collection, Iterable, Mapping, Sequence
-    from contextlib import AbstractContextManager
-
-    from bitnexus.node.protocol.input.account_requests import Line, NewPosting
-    from bitnexus.node.protocol.input.identifiers import HashLike, IdLike
-    from bitnexus.node.protocol.input.operations import (
-        AmountLike,
-        DateLike,
-        Details,
-        FollowUpKind,
-        InstantLike,
-        Unchanged,
-    )
-
-Result = TypeVar("Result", Account, PeriodLock, Transfer)
+from bitnexus.node.protocol.input.account_requests import (
+    Line,
+    NewPosting,
+    requested_movement,
+    requested_postings,
+)
+from bitnexus.node.protocol.input.identifiers import (
+    HashLike,
+    IdLike,
+    IdSource,
+    id_to_uuid,
+    warn_if_ambiguous,
+)
+from bitnexus.node.protocol.input.operations import (
+    UNCHANGED,
+    AmountLike,
+    DateLike,
+    Details,
+    FollowUpKind,
+    InstantLike,
+    Unchanged,
+)
 
 
 class _Part(NamedTuple):
@@ -310,7 +311,7 @@ class WriteMethods(ABC):
             raise
 
     @abstractmethod
-    def _decide(
+    def _decide[Result: (Account, PeriodLock, Transfer)](
         self, raw: bytes, source: IdSource, shape: type[Result], timeout_s: float | None, /
     ) -> Awaitable[Result]:
         """Sign and record one operation."""

@@ -9,38 +9,36 @@ The check never replaces an object. It fills a gap only with blocks that the nex
 by its previous hash, so it cannot write into another history.
 """
 
-from __future__ import annotations
-
 import os
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from hashlib import sha256
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 import msgspec
 
-from bitnexus.consensus.block import InvalidBlockError, decode_block
+from bitnexus.consensus.block import Block, InvalidBlockError, decode_block
 from bitnexus.node.config import split_bucket
 from bitnexus.node.recovery.repository.errors import (
     DamagedRepositoryError,
     RepositoryUnavailableError,
 )
 from bitnexus.node.recovery.repository.objects import DirectoryObjects
-from bitnexus.node.recovery.repository.repository import REWRITE_ADVICE, Listing, segment_name
+from bitnexus.node.recovery.repository.repository import (
+    REWRITE_ADVICE,
+    Listing,
+    Repository,
+    segment_name,
+)
 from bitnexus.node.recovery.repository.writer import append_blocks
 from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.storage.chain.sealers import check_signed
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-    from pathlib import Path
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.recovery.repository.repository import Repository
-    from bitnexus.storage.chain.store import ChainStore
 
 DAY_S: Final = 86_400
 LIST_DUE_S: Final = DAY_S // 2

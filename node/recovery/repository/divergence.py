@@ -5,15 +5,15 @@ the node's incarnation and members, which is not true of the repository's later 
 later blocks matter too, because an election's empty block can precede any number of payments.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 import msgspec
 
 from bitnexus.consensus.accounts.operations import Expire, decode_operation
 from bitnexus.consensus.block import (
+    Block,
     InvalidBlockError,
     check_content,
     check_links,
@@ -26,15 +26,9 @@ from bitnexus.consensus.membership.changes import change_kind
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
 from bitnexus.node.recovery.repository.errors import RepositoryError
-from bitnexus.node.recovery.repository.repository import Listing
+from bitnexus.node.recovery.repository.repository import Listing, Repository
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError, StorageError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.recovery.repository.repository import Repository
-    from bitnexus.storage.chain.store import ChainStore
 
 _NO_END: Final = 1 << 62
 

@@ -1,7 +1,5 @@
 """The errors of backup repositories. Each message names the repository."""
 
-from __future__ import annotations
-
 
 class RepositoryError(Exception):
     """The base class of all repository errors."""

@@ -1,7 +1,5 @@
 """The messages that a backup process sends to its node."""
 
-from __future__ import annotations
-
 import msgspec
 
 from bitnexus.node.recovery.repository.divergence import Divergence

@@ -1,20 +1,16 @@
 """The storage under a repository: named objects that are created once and never changed."""
 
-from __future__ import annotations
-
 import os
 import secrets
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final, Protocol
+from pathlib import Path
+from typing import Final, Protocol
 
 from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
 from bitnexus.node.system.files.directory_sync import sync_directory
 from bitnexus.node.system.files.staged import PARTIAL_SUFFIX, names_in
 from bitnexus.storage.paths import exists, is_dir, is_file, is_symlink
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 MAX_OBJECT_BYTES: Final = 16 << 20
 """The size limit of an object, before and after decompression."""

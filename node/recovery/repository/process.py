@@ -7,15 +7,14 @@ It sends the messages of `node.recovery.repository.messages`, and ends at its ne
 node was killed. After a failure it prints one line on stderr and exits with 1.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from bitnexus.consensus.block import Block
 from bitnexus.node.recovery.repository.check import RepositoryCheck, require_new
 from bitnexus.node.recovery.repository.divergence import repository_divergence
 from bitnexus.node.recovery.repository.errors import (
@@ -36,15 +35,11 @@ from bitnexus.node.recovery.repository.recoveries import (
     overrides_branch,
     publish_recovery,
 )
-from bitnexus.node.recovery.repository.repository import open_repository
+from bitnexus.node.recovery.repository.repository import Repository, open_repository
 from bitnexus.node.recovery.repository.writer import append_blocks, newest_block
 from bitnexus.node.system.children import send_to_parent
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import ChainDamage, DamagedBlockError, StorageError
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.recovery.repository.repository import Repository
 
 _NICENESS: Final = 10
 

@@ -6,28 +6,26 @@ A data directory has the same layout. The node stops while it contains valid evi
 that supersedes its chain (`node.runtime.monitors.history_watch`).
 """
 
-from __future__ import annotations
-
 import re
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from bitnexus.consensus.block import InvalidBlockError
-from bitnexus.node.proofs.recoveries import OwnHistory, decode_evidence, encode_evidence
+from bitnexus.node.proofs.recoveries import (
+    OtherRecovery,
+    OwnHistory,
+    decode_evidence,
+    encode_evidence,
+)
 from bitnexus.node.recovery.repository.divergence import repository_divergence
 from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
-from bitnexus.node.recovery.repository.repository import REWRITE_ADVICE
+from bitnexus.node.recovery.repository.repository import REWRITE_ADVICE, Repository
 from bitnexus.node.system.files.directory_sync import sync_directory
 from bitnexus.node.system.files.recovery_marker import load_marker
 from bitnexus.node.system.files.staged import write_atomically
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from bitnexus.node.proofs.recoveries import OtherRecovery
-    from bitnexus.node.recovery.repository.repository import Repository
-    from bitnexus.storage.chain.contract import Chain
-    from bitnexus.storage.chain.store import ChainStore
+from bitnexus.storage.chain.contract import Chain
+from bitnexus.storage.chain.store import ChainStore
 
 RECOVERIES: Final = "recoveries"
 _NAME: Final = re.compile(rf"{RECOVERIES}/[0-9a-f]{{64}}\.json")

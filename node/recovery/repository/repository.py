@@ -10,21 +10,20 @@ after every write, and needs no lock and no cleanup. Names sort newest first, so
 a sorted listing locates the end of the chain.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections import deque
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from compression import zstd
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from itertools import dropwhile, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
-from bitnexus.consensus.block import InvalidBlockError, decode_block
+from bitnexus.consensus.block import Block, InvalidBlockError, decode_block
 from bitnexus.node.config import GENESIS_FILE, split_bucket
 from bitnexus.node.recovery.repository.errors import (
     DamagedRepositoryError,
@@ -33,13 +32,8 @@ from bitnexus.node.recovery.repository.errors import (
     NotInRepositoryError,
     RepositoryUnavailableError,
 )
-from bitnexus.node.recovery.repository.objects import MAX_OBJECT_BYTES, DirectoryObjects
-
-if TYPE_CHECKING:
-    from collections.abc import Generator, Iterable, Iterator, Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.recovery.repository.objects import Objects
+from bitnexus.node.recovery.repository.objects import MAX_OBJECT_BYTES, DirectoryObjects, Objects
+lazy from bitnexus.node.recovery.repository.s3 import S3Objects
 
 FORMAT: Final = "bitnexus-repository/1"
 MANIFEST: Final = "manifest.json"
@@ -79,8 +73,6 @@ def open_repository(location: str) -> Repository:
     """
     if (parts := split_bucket(location)) is None:
         return Repository(location, DirectoryObjects(Path(location).absolute()))
-    from bitnexus.node.recovery.repository.s3 import S3Objects  # noqa: PLC0415 - only S3 needs obstore
-
     return Repository(location, S3Objects(location, bucket=parts[0], prefix=parts[1]))
 
 

@@ -5,11 +5,10 @@ It retries throttled requests, server errors and some broken connections with ex
 `_Retries` adds the transient errors that obstore treats as final. Every request is safe to repeat.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
@@ -23,9 +22,7 @@ from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
 from bitnexus.node.recovery.repository.objects import MAX_OBJECT_BYTES
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from obstore.store import RetryConfig
+    from obstore.store import RetryConfig  # exists only in the stubs
 
 RETRIES: Final[RetryConfig] = {
     "max_retries": 10,

@@ -1,12 +1,12 @@
 """Appends a chain's new committed blocks to a backup repository."""
 
-from __future__ import annotations
-
+from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
+from bitnexus.consensus.block import Block
 from bitnexus.consensus.membership.changes import ChangeKind, change_kind
 from bitnexus.consensus.membership.members import genesis_of
 from bitnexus.node.recovery.repository.errors import (
@@ -20,16 +20,11 @@ from bitnexus.node.recovery.repository.repository import (
     MANIFEST,
     REWRITE_ADVICE,
     Listing,
+    Repository,
     RepositoryManifest,
 )
 from bitnexus.storage.chain.sealers import check_signed
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.recovery.repository.repository import Repository
-    from bitnexus.storage.chain.store import ChainStore
+from bitnexus.storage.chain.store import ChainStore
 
 SEGMENT_BYTES: Final = 4 << 20
 """A segment ends with the read that brings its uncompressed blocks to this size."""

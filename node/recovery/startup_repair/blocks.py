@@ -12,25 +12,17 @@ this copy may have counted towards a commit. A block is accepted as committed on
 authenticated member, and only if it validly extends the local committed chain.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Sequence
 
 from bitnexus.consensus.append_entries import ContradictionError
-from bitnexus.consensus.block import InvalidBlockError, decode_block, verify_block
+from bitnexus.consensus.block import Block, InvalidBlockError, Tip, decode_block, verify_block
 from bitnexus.consensus.elections import later_term
 from bitnexus.consensus.membership.history import Roster
-from bitnexus.consensus.messages import BlocksRequest
+from bitnexus.consensus.messages import BlocksReply, BlocksRequest
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.system.log import get_logger
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from bitnexus.consensus.block import Block, Tip
-    from bitnexus.consensus.messages import BlocksReply
-    from bitnexus.storage.chain.store import ChainStore
 
 _log = get_logger("healing")
 

@@ -1,13 +1,13 @@
 """Fetches blocks from PostgreSQL and the backup repository when no member has an intact copy."""
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from bitnexus.consensus.block import decode_block
+from bitnexus.consensus.block import Block, decode_block
+from bitnexus.node.config import NodeConfig
 from bitnexus.node.index.workers import Workers
 from bitnexus.node.recovery.repository.errors import (
     DamagedRepositoryError,
@@ -16,12 +16,7 @@ from bitnexus.node.recovery.repository.errors import (
 )
 from bitnexus.node.recovery.repository.repository import open_repository
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.node.config import NodeConfig
+lazy from bitnexus.node.recovery.startup_repair.from_postgres import read_archive
 
 REPOSITORY_TIMEOUT_S: Final = 60.0
 MAX_BLOCKS: Final = 64
@@ -41,8 +36,6 @@ async def read_copies(
 ) -> None:
     """Read blocks from each configured copy and pass them to `offer`, which verifies them."""
     if config.postgres_dsn is not None:
-        from bitnexus.node.recovery.startup_repair.from_postgres import read_archive  # noqa: PLC0415 - see there
-
         await read_archive(config.postgres_dsn, indexes, offer)
     if config.backup_repository is not None:
         # Unlike a thread, a process can be stopped while it waits for hung storage.

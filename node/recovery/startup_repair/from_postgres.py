@@ -3,21 +3,16 @@
 Import this module lazily, because importing psycopg takes a sixth of a node's startup time.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Sequence
+from typing import Final
 
 import psycopg
 
+from bitnexus.consensus.block import Block
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.postgres.read import StoredBlockError, open_checkpoints, stored_block
 from bitnexus.storage.postgres.schema import CheckpointError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.consensus.block import Block
 
 BLOCK_TIMEOUT_S: Final = 30.0
 """The time limit for one block, so that a hung server does not keep a repair from other sources."""

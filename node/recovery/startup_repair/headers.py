@@ -10,27 +10,19 @@ once it is verified and shown to contain all locally committed blocks. Until the
 committed up to that index, the node must wait.
 """
 
-from __future__ import annotations
-
+from collections.abc import Sequence
 from copy import copy
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from bitnexus.consensus.append_entries import ContradictionError
-from bitnexus.consensus.block import InvalidBlockError, decode_block
+from bitnexus.consensus.block import Block, InvalidBlockError, decode_block
 from bitnexus.consensus.membership.history import Roster
-from bitnexus.consensus.messages import BlocksRequest
+from bitnexus.consensus.messages import BlocksReply, BlocksRequest
 from bitnexus.node.recovery.startup_repair.blocks import hard_state_after, verify_committed
 from bitnexus.node.system.log import get_logger
+from bitnexus.storage.chain.salvage import Salvage
 from bitnexus.storage.errors import DamagedBlockError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.consensus.block import Block
-    from bitnexus.consensus.messages import BlocksReply
-    from bitnexus.storage.chain.salvage import Salvage
 
 _log = get_logger("healing")
 

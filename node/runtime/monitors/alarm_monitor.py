@@ -4,23 +4,18 @@ It covers an expiring certificate, a chain that is ahead of the clock, a lagging
 a disk that is filling up. Each alarm states a remedy and has a metric.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
+from bitnexus.consensus.raft import Raft
 from bitnexus.node.runtime.monitors.certificate_alarm import CertificateMonitor
 from bitnexus.node.runtime.monitors.clock_alarm import chain_ahead_s, chain_alarm
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
-    from bitnexus.consensus.raft import Raft
-    from bitnexus.node.runtime.checkpointer import Checkpointer
+lazy from bitnexus.node.runtime.checkpointer import Checkpointer
 
 PAUSE_S: Final = 5.0
 OUTAGE_ALARM_S: Final = 10

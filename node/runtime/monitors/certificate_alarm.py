@@ -1,15 +1,13 @@
 """Warns before the node's TLS certificate expires, because clients then refuse to connect."""
 
-from __future__ import annotations
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final, NamedTuple
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+lazy from cryptography import x509
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from pathlib import Path
 
 _log = get_logger("node")
 DAY_S: Final = 86_400
@@ -39,8 +37,6 @@ def read_validities(file: Path) -> list[Validity]:
     CA certificates count too, because clients verify the whole certificate chain. Raises OSError,
     or ValueError if the file has no certificate.
     """
-    from cryptography import x509  # noqa: PLC0415 - the import costs 0.1 s and megabytes
-
     return [
         Validity(
             int(one.not_valid_before_utc.timestamp()), int(one.not_valid_after_utc.timestamp())

@@ -5,15 +5,11 @@ its own clock with its last block, which detects when all clocks are behind the 
 does not stop the node.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
+from bitnexus.consensus.raft import Raft
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.raft import Raft
 
 _log = get_logger("node")
 _MICROS_PER_SECOND: Final = 1_000_000

@@ -5,23 +5,18 @@ the chain lacks, or once half of the voters run on their original files. A node 
 repository nor PostgreSQL does not wait.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
+from bitnexus.consensus.messages import MemberId
+from bitnexus.consensus.raft import Raft
+from bitnexus.node.config import NodeConfig
+from bitnexus.node.peers.report import Report
 from bitnexus.node.system.files.chain_origin import ORIGIN_FILE, is_copy, save_origin
 from bitnexus.node.system.files.recovery_marker import COPY_SETTINGS
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.consensus.raft import Raft
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.peers.report import Report
 
 POLL_S: Final = 0.1
 

@@ -5,19 +5,15 @@ a CPU quota, and would then never be late. The node's own work does not count as
 leader always works more than its followers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque
+from collections.abc import Callable
+from random import Random
 from statistics import fmean, median
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bitnexus.node.peers.report import Delays
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from random import Random
 
 MAX_SAMPLE_PAUSE_S: Final = 0.2
 WINDOW_S: Final = 3.0

@@ -3,15 +3,11 @@
 The file has no name, so the operating system deletes it when it is closed.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 from os import fsync
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from pathlib import Path
+from pathlib import Path
+from typing import Final
 
 _PAGE: Final = bytes(4096)
 

@@ -7,26 +7,20 @@ case the size limit was raised. A failed test write raises an alarm, even on an 
 disk hangs, the check blocks, and `node.runtime.monitors.stall_monitor` detects that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import shutil
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
-from bitnexus.node.config import NODE_FILE, ConfigError, load_config
+from bitnexus.node.config import NODE_FILE, ConfigError, NodeConfig, load_config
 from bitnexus.node.runtime.monitors.disk_probe import sync_time_us
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.storage.chain.store import ChainStore
-    from bitnexus.storage.lmdb.environment import Room
+from bitnexus.storage.chain.store import ChainStore
+from bitnexus.storage.lmdb.environment import Room
 
 _log = get_logger("room")
 

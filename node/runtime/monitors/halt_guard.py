@@ -1,21 +1,16 @@
 """Keeps the evidence of a halt: its saved alarm, and the open file of a deleted chain."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NoReturn
+from pathlib import Path
+from typing import Final, NoReturn
 
 from bitnexus.consensus.alarms import HALTING_CODES, Alarm, AlarmCode
+from bitnexus.node.runtime.loop import MemberLoop
 from bitnexus.node.system.files.saved_alarms import load_alarms, save_alarm
 from bitnexus.node.system.log import get_logger
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import StorageFailedError, StoreReplacedError
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from bitnexus.node.runtime.loop import MemberLoop
-    from bitnexus.storage.chain.store import ChainStore
 
 RETRY_S: Final = 1.0
 

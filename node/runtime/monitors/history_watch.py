@@ -7,16 +7,19 @@ No node sends a recovery unasked, so a restored copy at another address cannot s
 The evidence is saved in the data directory, and verified again at each start.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import Final, NoReturn
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.consensus.block import InvalidBlockError
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
+from bitnexus.consensus.membership.members import Member
+from bitnexus.consensus.messages import MemberId
+from bitnexus.consensus.raft import Raft
+from bitnexus.node.config import NodeConfig
 from bitnexus.node.peers.history_probe import (
     ClusterHistory,
     fetch_history,
@@ -25,23 +28,14 @@ from bitnexus.node.peers.history_probe import (
     request_text,
     start_request,
 )
-from bitnexus.node.proofs.recoveries import OwnHistory, decode_evidence
+from bitnexus.node.proofs.recoveries import OtherRecovery, OwnHistory, decode_evidence
 from bitnexus.node.proofs.signed_head import is_valid_signature
+from bitnexus.node.recovery.bootstrap import Bootstrap
 from bitnexus.node.recovery.repository.recoveries import RECOVERIES, save_evidence
 from bitnexus.node.system.aio.futures import uninterrupted
 from bitnexus.node.system.log import get_logger
+from bitnexus.storage.chain.contract import Chain
 from bitnexus.storage.errors import StorageError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.consensus.raft import Raft
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.proofs.recoveries import OtherRecovery
-    from bitnexus.node.recovery.bootstrap import Bootstrap
-    from bitnexus.storage.chain.contract import Chain
 
 POLL_S: Final = 2.0
 REQUEST_S: Final = 1.0

@@ -3,17 +3,12 @@
 The alarm and the log line identify the process. The node keeps running.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.alarms import Alarm
 from bitnexus.node.system.log import get_logger
-from bitnexus.storage.lmdb.readers import ReaderWatch
-
-if TYPE_CHECKING:
-    from bitnexus.storage.lmdb.readers import Read
+from bitnexus.storage.lmdb.readers import Read, ReaderWatch
 
 _log = get_logger("readers")
 PAUSE_S: Final = 5.0

@@ -10,8 +10,6 @@ stays at its node unless that node is busy or unfit. A busy leader recommends th
 kinds, so a client that reads and writes never receives two recommendations that it cannot follow.
 """
 
-from __future__ import annotations
-
 import time
 from enum import IntEnum
 from pathlib import Path

@@ -4,29 +4,22 @@ Each voter compares its own `Delays` with the reports of the other voters, so sl
 share has no effect. A member that is silent or reports no delays never counts as faster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.consensus.membership.changes import ChangeError
+from bitnexus.consensus.membership.members import Member
+from bitnexus.consensus.messages import MemberId
 from bitnexus.consensus.quorum import majority_of
+from bitnexus.consensus.raft import Raft
 from bitnexus.node.member.heartbeat_repeater import MAX_STALL_US
-from bitnexus.node.peers.report import Delays
-from bitnexus.node.runtime.monitors.delay_meter import STALL_BUDGET_US, STALLING_US
+from bitnexus.node.peers.report import Delays, Report
+from bitnexus.node.runtime.monitors.delay_meter import STALL_BUDGET_US, STALLING_US, DelayMeter
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.consensus.raft import Raft
-    from bitnexus.node.peers.report import Report
-    from bitnexus.node.runtime.monitors.delay_meter import DelayMeter
 
 _log = get_logger("node")
 

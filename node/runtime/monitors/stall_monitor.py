@@ -5,21 +5,16 @@ in a row is a stall. The monitor counts checks and reads no clock, so a pause of
 counts as one check. A slow dependency is not stalled as long as its marker changes.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.consensus.membership.changes import ChangeError
+from bitnexus.consensus.membership.members import Member
+from bitnexus.consensus.messages import MemberId
 from bitnexus.node.system.log import get_logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from bitnexus.consensus.membership.members import Member
-    from bitnexus.consensus.messages import MemberId
 
 _log = get_logger("node")
 

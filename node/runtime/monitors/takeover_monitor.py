@@ -4,16 +4,17 @@ An update never yields to the event loop, so no block is sealed between a decisi
 Saving the marker therefore blocks the loop, which is harmless because the node is the only voter.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Final
+from collections.abc import Awaitable, Callable
+from typing import Final
 
 from msgspec.structs import replace
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
+from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.transaction import token_records
-from bitnexus.node.recovery.repository.divergence import has_transactions
+from bitnexus.node.config import NodeConfig
+from bitnexus.node.recovery.repository.divergence import Divergence, has_transactions
 from bitnexus.node.recovery.takeover import OLD_MEMBERS, Facts, Finding, Source, decide
 from bitnexus.node.system.files.recovery_marker import (
     COPY_SETTINGS,
@@ -23,15 +24,8 @@ from bitnexus.node.system.files.recovery_marker import (
 )
 from bitnexus.node.system.files.saved_alarms import save_alarm
 from bitnexus.node.system.log import get_logger
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from bitnexus.consensus.raft import Raft
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.recovery.repository.divergence import Divergence
-    from bitnexus.storage.chain.store import ChainStore
 
 START_S: Final = 5.0
 """How long a pending node waits at its start for its copies and the old members."""

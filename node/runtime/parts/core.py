@@ -1,17 +1,17 @@
 """Builds the member that runs on a node's stores: Raft, the replica and their loop."""
 
-from __future__ import annotations
-
 import random
 import secrets
 import time
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from contextlib import AsyncExitStack
 
 from bitnexus.consensus.alarms import SUSPECT_CODES
 from bitnexus.consensus.block import Sealer
 from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.raft import Raft
 from bitnexus.node.books.queries import QueryService
+from bitnexus.node.config import NodeConfig
 from bitnexus.node.index.date_handle import DateIndexer
 from bitnexus.node.index.process_handle import IndexerKilledError
 from bitnexus.node.member.admission import Admission
@@ -25,17 +25,11 @@ from bitnexus.node.runtime.approvals import ChangeApprovals
 from bitnexus.node.runtime.block_clock import BlockClock
 from bitnexus.node.runtime.loop import NANOS_PER_MICRO, MemberLoop
 from bitnexus.node.runtime.monitors.disk_space import ChainDiskSpace
+from bitnexus.node.runtime.parts.owner import Owner, Send
+from bitnexus.node.runtime.parts.stores import Stores
 from bitnexus.node.runtime.status import alarms_of, rejection_alarms
 from bitnexus.storage.index.recent import Lookup, RecentIndex
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from contextlib import AsyncExitStack
-
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.runtime.parts.owner import Owner, Send
-    from bitnexus.node.runtime.parts.stores import Stores
-    from bitnexus.storage.lmdb.environment import Room
+from bitnexus.storage.lmdb.environment import Room
 
 
 class Core:

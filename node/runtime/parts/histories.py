@@ -1,23 +1,19 @@
 """The parts that write the copies of a node's chain, and compare it with other histories."""
 
-from __future__ import annotations
-
+from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING
 
+from bitnexus.consensus.messages import MemberId
+from bitnexus.node.config import NodeConfig
 from bitnexus.node.runtime.continuous_backup import ContinuousBackup
 from bitnexus.node.runtime.monitors.history_watch import HistoryMonitor
 from bitnexus.node.runtime.monitors.rollback_monitor import RollbackMonitor
+from bitnexus.node.runtime.parts.core import Core
 from bitnexus.node.runtime.status import CHECKPOINT_POLL_S, AppliedBlocks, checkpoint_metrics
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
-
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.runtime.checkpointer import Checkpointer
-    from bitnexus.node.runtime.parts.core import Core
-    from bitnexus.storage.chain.store import ChainStore
+from bitnexus.storage.chain.store import ChainStore
+lazy from bitnexus.node.runtime import checkpointer
+lazy from bitnexus.node.runtime.checkpointer import Checkpointer
+lazy from bitnexus.node.runtime.monitors.postgres_divergence import PostgresComparison
 
 
 class Histories:
@@ -55,9 +51,6 @@ class Histories:
             )
             self.copy_tasks += [partial(self.rollbacks.run, self.backup), self.backup.run]
         if (dsn := config.postgres_dsn) is not None:
-            from bitnexus.node.runtime import checkpointer  # noqa: PLC0415 - see `node.recovery.startup_repair.from_postgres`
-            from bitnexus.node.runtime.monitors.postgres_divergence import PostgresComparison  # noqa: PLC0415 - see there
-
             blocks = AppliedBlocks(loop.background, chain, timeout_s=CHECKPOINT_POLL_S)
             self.checkpointer = checkpointer.Checkpointer(
                 dsn, blocks, cluster_id=chain.cluster_id, random=core.random

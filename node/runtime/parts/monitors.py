@@ -1,23 +1,17 @@
 """The parts that monitor a node's own disk, processes and resources."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
+from bitnexus.consensus.messages import MemberId
 from bitnexus.node.runtime.monitors.alarm_monitor import AlarmMonitor
 from bitnexus.node.runtime.monitors.delay_meter import DelayMeter
 from bitnexus.node.runtime.monitors.reader_alarms import ReaderAlarms
 from bitnexus.node.runtime.monitors.slowness_monitor import SlownessMonitor
 from bitnexus.node.runtime.monitors.stall_monitor import Dependency, StallMonitor
+from bitnexus.node.runtime.parts.core import Core
+from bitnexus.node.runtime.parts.owner import Owner, Spawn
+from bitnexus.node.runtime.parts.peers import Peers
+from bitnexus.node.runtime.parts.stores import Stores
 from bitnexus.node.system.log import current_queue
-
-if TYPE_CHECKING:
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.node.runtime.checkpointer import Checkpointer
-    from bitnexus.node.runtime.parts.core import Core
-    from bitnexus.node.runtime.parts.owner import Owner, Spawn
-    from bitnexus.node.runtime.parts.peers import Peers
-    from bitnexus.node.runtime.parts.stores import Stores
+lazy from bitnexus.node.runtime.checkpointer import Checkpointer
 
 
 class Monitors:

@@ -1,21 +1,17 @@
 """The interfaces through which a node's parts call the `Node` that owns them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import Protocol
 
+from bitnexus.consensus.alarms import Alarm
 from bitnexus.consensus.messages import MemberId
+from bitnexus.node.config import NodeConfig
 from bitnexus.node.member.channel import Channel
+from bitnexus.node.runtime.token_registry import TokenState
 
-if TYPE_CHECKING:
-    from bitnexus.consensus.alarms import Alarm
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.runtime.token_registry import TokenState
-
-Send: TypeAlias = Callable[[MemberId, Channel, bytes], bool]
+type Send = Callable[[MemberId, Channel, bytes], bool]
 """Sends a message to a peer, and returns False if the message was dropped."""
-Spawn: TypeAlias = Callable[[Coroutine[None, None, None]], None]
+type Spawn = Callable[[Coroutine[None, None, None]], None]
 """Runs a task until the node stops. An exception in the task fails the node."""
 
 

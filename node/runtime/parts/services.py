@@ -1,33 +1,28 @@
 """The parts that serve clients. A real node and the in-memory ledger build the same classes."""
 
-from __future__ import annotations
-
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
+
+from nacl.signing import SigningKey
 
 from bitnexus.node.books.account_reads import AccountReader
+from bitnexus.node.books.queries import QueryService
+from bitnexus.node.index.date_handle import DateIndexer
+from bitnexus.node.member.pending_submissions import Submission
+from bitnexus.node.member.replica import Replica
 from bitnexus.node.proofs.make import ProofBuilder
+from bitnexus.node.proofs.witness.client import WitnessClient
 from bitnexus.node.proofs.witness.submitter import WitnessSubmitter
+from bitnexus.node.protocol.input.signing import FileSigner
+from bitnexus.node.runtime.approvals import ChangeApprovals
 from bitnexus.node.runtime.calls import SubmissionTracker
 from bitnexus.node.runtime.cosigning import APPLY_S, Cosigner
+from bitnexus.node.runtime.parts.owner import Owner, Send
 from bitnexus.node.runtime.request_signatures import RequestSignatures
 from bitnexus.node.runtime.status import Applied, AppliedBlocks
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from nacl.signing import SigningKey
-
-    from bitnexus.node.books.queries import QueryService
-    from bitnexus.node.index.date_handle import DateIndexer
-    from bitnexus.node.member.pending_submissions import Submission
-    from bitnexus.node.member.replica import Replica
-    from bitnexus.node.proofs.witness.client import WitnessClient
-    from bitnexus.node.protocol.input.signing import FileSigner
-    from bitnexus.node.runtime.approvals import ChangeApprovals
-    from bitnexus.node.runtime.parts.owner import Owner, Send
-    from bitnexus.storage.chain.contract import Chain
-    from bitnexus.storage.errors import DamagedBlockError
+from bitnexus.storage.chain.contract import Chain
+from bitnexus.storage.errors import DamagedBlockError
 
 
 class RequestLoop(Applied, Protocol):

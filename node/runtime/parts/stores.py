@@ -1,27 +1,21 @@
 """Opens a node's chain and index, and repairs them if necessary."""
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from bitnexus.node.index.process_handle import Indexer
 from bitnexus.node.index.scrub_clock import ScrubPace
+from bitnexus.node.recovery.bootstrap import Bootstrap
 from bitnexus.node.recovery.startup_repair.at_start import index_repaired, open_repaired
 from bitnexus.node.runtime.damage import DamageHandler
 from bitnexus.node.runtime.deferred_audit import DeferredAudit
+from bitnexus.node.runtime.parts.owner import Owner
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedStoreError
 from bitnexus.storage.index.inherited import load_inheritance
 from bitnexus.storage.index.store import IndexStore
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.node.recovery.bootstrap import Bootstrap
-    from bitnexus.node.runtime.parts.owner import Owner
-    from bitnexus.storage.chain.store import ChainStore
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,34 +1,29 @@
 """The event loop's end of the connection to a child process; see `node.system.children`."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
 from bitnexus.node.system.children import spawn
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
 EXIT_S: Final = 5.0
 """How long to wait for a killed child, which cannot exit while it is blocked on a dead mount."""
 _POLL_S: Final = 0.002
 _LINE_BYTES: Final = 16 << 20
-_Message = TypeVar("_Message")
 
 
-class ChildProcess(Generic[_Message]):
+class ChildProcess[Message]:
     """A child that runs `module`, and whose messages `decoder` decodes. End it with `aclose`."""
 
     def __init__(
         self,
         module: str,
-        decoder: msgspec.json.Decoder[_Message],
+        decoder: msgspec.json.Decoder[Message],
         *,
         on_error_line: Callable[[str], object] = lambda _line: None,
     ) -> None:
@@ -67,7 +62,7 @@ class ChildProcess(Generic[_Message]):
         if not self._writers[0].is_closing():  # uvloop would raise
             self._writers[0].write(msgspec.json.encode(message) + b"\n")
 
-    async def receive(self) -> _Message | None:
+    async def receive(self) -> Message | None:
         """Return the child's next message, or None at the end of its output."""
         line = await self._messages.readline()
         return self._decoder.decode(line) if line.endswith(b"\n") else None

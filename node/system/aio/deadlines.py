@@ -3,16 +3,10 @@
 Almost all items finish long before their deadline, so a timer per item would be wasted work.
 """
 
-from __future__ import annotations
-
 import asyncio
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable, Iterator
-
-Item = TypeVar("Item", bound="Hashable")
+from typing import Final
 
 GRAIN_S: Final = 0.01
 """The timer resolution. An item may expire late by up to this interval."""
@@ -20,7 +14,7 @@ LONGEST_S: Final = 1e8
 """The longest timeout, about three years. Longer timeouts are clamped to it."""
 
 
-class Deadlines(Generic[Item]):
+class Deadlines[Item: Hashable]:
     """A set of items with deadlines. Use it from one event loop only."""
 
     def __init__(self, end: Callable[[Item], None]) -> None:

@@ -3,13 +3,9 @@
 Without a guard, asyncio logs the exception and continues with a half-handled message.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Self
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from types import TracebackType
+from collections.abc import Callable
+from types import TracebackType
+from typing import Self
 
 
 class Guard:

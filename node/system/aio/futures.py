@@ -1,23 +1,16 @@
 """Helpers that connect callbacks with coroutines."""
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-Value = TypeVar("Value")
+from collections.abc import Callable
 
 
-async def cancelled(task: asyncio.Task[Value]) -> None:
+async def cancelled[Value](task: asyncio.Task[Value]) -> None:
     """Cancel a task and wait for it to finish, without raising its exception."""
     task.cancel()
     await asyncio.wait({task})
 
 
-async def uninterrupted(work: Callable[[], Value]) -> Value:
+async def uninterrupted[Value](work: Callable[[], Value]) -> Value:
     """Run `work` in a thread. A cancellation waits for it, so its resources can be closed."""
     running = asyncio.ensure_future(asyncio.to_thread(work))
     try:
@@ -26,7 +19,7 @@ async def uninterrupted(work: Callable[[], Value]) -> Value:
         await asyncio.wait({running})
 
 
-def resolver(future: asyncio.Future[Value]) -> Callable[[Value], None]:
+def resolver[Value](future: asyncio.Future[Value]) -> Callable[[Value], None]:
     """Return a callback that sets the future's result, unless the future is already done."""
 
     def resolve(value: Value) -> None:

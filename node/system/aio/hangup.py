@@ -1,13 +1,8 @@
 """Stops a long-running command cleanly when its terminal is closed."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from collections.abc import Callable
 
 
 def on_hangup(stop: Callable[[], object]) -> None:

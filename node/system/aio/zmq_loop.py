@@ -6,19 +6,15 @@ messages are waiting. A `Reader` therefore drains its socket, and reschedules it
 stop early.
 """
 
-from __future__ import annotations
-
+import asyncio
 import itertools
 import struct
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 import zmq
 
-if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Callable
-
-    from bitnexus.node.system.aio.failure_guard import FailureGuard
+from bitnexus.node.system.aio.failure_guard import FailureGuard
 
 _DRAIN_MESSAGES: Final = 256
 _DRAIN_S: Final = 0.002

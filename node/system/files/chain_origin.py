@@ -4,17 +4,13 @@ The file `chain-origin` has the inode and the birth time of the chain file on wh
 ran. A volume snapshot and an overwrite in place keep both values, so they cannot be detected.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 ORIGIN_FILE: Final = "chain-origin"
 _AT_FDCWD: Final = -100

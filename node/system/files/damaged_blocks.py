@@ -4,16 +4,12 @@ A recovery that defers its audit still checks these blocks. The file is only a h
 blocks that have been repaired since.
 """
 
-from __future__ import annotations
-
 import re
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
 
 from bitnexus.node.system.files.staged import write_atomically
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from pathlib import Path
 
 DAMAGED_FILE: Final = "damaged-blocks"
 MAX_BLOCKS: Final = 1_000

@@ -1,12 +1,7 @@
 """Makes directory entries durable. The client imports this module, so it needs no `fcntl`."""
 
-from __future__ import annotations
-
 import os
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from pathlib import Path
+from pathlib import Path
 
 
 def sync_directory(directory: Path) -> None:

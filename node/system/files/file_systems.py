@@ -4,8 +4,6 @@ LMDB depends on mmap and file locks. A network file system may serve stale pages
 which can damage the chain or let two nodes use one directory. Detection works only on Linux.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

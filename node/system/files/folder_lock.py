@@ -4,17 +4,13 @@ The kernel releases the lock when the process exits, so a leftover lock file is 
 contains the owner's process id only for use in error messages.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
-from typing import TYPE_CHECKING, Self
+from pathlib import Path
+from typing import Self
 
 from bitnexus.consensus.errors import PicklableError
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 _OWNER_ONLY = 0o600
 

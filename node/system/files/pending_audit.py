@@ -3,15 +3,11 @@
 The file is written before such blocks enter the node's chain, and deleted when the audit ends.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from bitnexus.node.system.files.staged import write_atomically
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 PENDING_AUDIT_FILE: Final = "pending-audit"
 

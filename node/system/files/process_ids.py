@@ -5,21 +5,17 @@ share a volume, both may run as process 1, and the second cannot open the store.
 a different id. The `struct flock` layout used here is that of Linux.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal
 import struct
 import subprocess
 import sys
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from types import FrameType
+from typing import Final
 
 from bitnexus.storage.errors import StorageFailedError
-
-if TYPE_CHECKING:
-    from pathlib import Path
-    from types import FrameType
 
 _LOCK_FILE: Final = "lock.mdb"
 _RECORD: Final = struct.Struct("hhqqi4x")

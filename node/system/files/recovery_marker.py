@@ -4,17 +4,13 @@ The marker records the losses that the operator did not accept, and whether the 
 pending (`node.recovery.takeover`).
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 import msgspec
 
 from bitnexus.node.system.files.staged import write_atomically
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 MARKER_FILE: Final = "recovery.json"
 COPY_SETTINGS: Final = ("backup_repository", "postgres_dsn")

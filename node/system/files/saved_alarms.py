@@ -4,17 +4,13 @@ A restart can remove the evidence of a lost or conflicting block without repairi
 an operator or a forced recovery deletes these files.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from bitnexus.consensus.alarms import SAVED_CODES, Alarm
 from bitnexus.node.system.files.directory_sync import sync_directory
 from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.storage.paths import exists
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 ALARMS_DIRECTORY: Final = "alarms"
 

@@ -10,22 +10,18 @@ user and are never deleted. An flock on the staging directory excludes concurren
 sync the files that they write.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil
 import stat
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from bitnexus.node.system.files.directory_sync import sync_directory
 from bitnexus.node.system.files.folder_lock import DataFolderInUseError
 from bitnexus.storage.paths import exists, is_dir, is_symlink
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
 
 PARTIAL_SUFFIX: Final = ".partial"
 """The suffix of a sibling staging directory, and the full name of a nested one."""

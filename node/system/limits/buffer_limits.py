@@ -6,15 +6,11 @@ minimum rate (`is_too_slow`). Clients that do not read their responses are disco
 (`unread_beyond`).
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections import Counter
+from collections.abc import Callable, Iterable
 from math import inf
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+from typing import Final, Protocol
 
 MIN_BYTES_PER_S: Final = 256 << 10
 RATE_GRACE_S: Final = 2.0
@@ -30,9 +26,6 @@ class BufferedConnection(Protocol):
     @property
     def unsent_bytes(self) -> int:
         """The number of response bytes buffered for the client."""
-
-
-_Connection = TypeVar("_Connection", bound=BufferedConnection)
 
 
 class ByteBudget:
@@ -152,7 +145,9 @@ def source_of(host: str) -> str:
     return str(address)
 
 
-def unread_beyond(connections: Iterable[_Connection], limit_bytes: int) -> list[_Connection]:
+def unread_beyond[Connection: BufferedConnection](
+    connections: Iterable[Connection], limit_bytes: int
+) -> list[Connection]:
     """Return the connections to abort so that at most `limit_bytes` of responses stay buffered.
 
     The connections that have stalled longest come first. Choosing by size would penalize large

@@ -6,13 +6,9 @@ Otherwise it evicts a connection, preferably idle, from the source with the most
 streams use the same rule.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from typing import Protocol
 
 
 class Evictable(Protocol):
@@ -23,23 +19,20 @@ class Evictable(Protocol):
         """True if no request is in progress."""
 
 
-_Client = TypeVar("_Client", bound=Evictable)
-
-
-class ConnectionLimit(Generic[_Client]):
+class ConnectionLimit[Client: Evictable]:
     """Tracks the admitted connections by source, up to a limit."""
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
-        self._sources: dict[_Client, str] = {}
-        self._by_source: dict[str, dict[_Client, None]] = {}
+        self._sources: dict[Client, str] = {}
+        self._by_source: dict[str, dict[Client, None]] = {}
 
     @property
     def excess(self) -> int:
         """The number of connections over the limit. If it is positive, call `evict_excess` soon."""
         return max(0, len(self._sources) - self.limit)
 
-    def take(self, client: _Client, source: str) -> bool:
+    def take(self, client: Client, source: str) -> bool:
         """Admit a connection, even above the limit, unless its source already has its share."""
         sources = len(self._by_source) + (source not in self._by_source)
         taken = len(self._by_source.get(source, ()))
@@ -48,7 +41,7 @@ class ConnectionLimit(Generic[_Client]):
         self._add(client, source)
         return True
 
-    def leave(self, client: _Client) -> None:
+    def leave(self, client: Client) -> None:
         """Release a connection's slot, if it has one."""
         source = self._sources.pop(client, None)
         if source is None:
@@ -57,7 +50,7 @@ class ConnectionLimit(Generic[_Client]):
         if not self._by_source[source]:
             del self._by_source[source]
 
-    def evict_excess(self) -> list[_Client]:
+    def evict_excess(self) -> list[Client]:
         """Release the slots of the excess connections, and return those connections to close.
 
         This takes milliseconds if no connection is idle, so call it once per event-loop iteration.
@@ -66,11 +59,11 @@ class ConnectionLimit(Generic[_Client]):
             return []
         return self._free(lambda client: client.is_idle) + self._free(lambda _client: True)
 
-    def _add(self, client: _Client, source: str) -> None:
+    def _add(self, client: Client, source: str) -> None:
         self._sources[client] = source
         self._by_source.setdefault(source, {})[client] = None
 
-    def _free(self, may_go: Callable[[_Client], bool]) -> list[_Client]:
+    def _free(self, may_go: Callable[[Client], bool]) -> list[Client]:
         share = self.limit // len(self._by_source)
         sources = sorted(self._by_source.values(), key=len, reverse=True)
         beyond = (islice(filter(may_go, one), max(0, len(one) - share)) for one in sources)

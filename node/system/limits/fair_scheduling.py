@@ -21,19 +21,14 @@ Steps are not preempted, so keep each under about 2 ms. The scheduler's queue is
 reading from a connection while it waits, so that it queues at most one step. Not thread-safe.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque
-from collections.abc import Generator
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator
 from contextlib import asynccontextmanager
 from functools import partial
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, Final
 
 TURN_S: Final = 0.005
 """The time slice per event-loop iteration. The last step may exceed it."""
@@ -45,15 +40,14 @@ _DECAY: Final = 0.9
 _KEPT_SOURCES: Final = 1_024
 """Above this many sources, idle sources are forgotten unless they exceeded their fair share."""
 
-Item = TypeVar("Item")
-_Work: TypeAlias = "tuple[Callable[[], object], float] | asyncio.Future[None]"
+type _Work = tuple[Callable[[], object], float] | asyncio.Future[None]
 
 
 class NoSlotError(Exception):
     """No slot of a `FairSemaphore` became free before the timeout."""
 
 
-class _Source(Generic[Item]):
+class _Source[Item]:
     """The queued items of one source, and the time that the source has used."""
 
     __slots__ = ("items", "used_s")
@@ -63,7 +57,7 @@ class _Source(Generic[Item]):
         self.used_s = used_s
 
 
-class FairQueue(Generic[Item]):
+class FairQueue[Item]:
     """A queue that returns the oldest item of the source that has used the least time."""
 
     def __init__(self) -> None:
@@ -179,7 +173,7 @@ class FairScheduler:
             self._work(source, work, more_s)
         self._expect_next()
 
-    def run_now(self, source: str, work: Callable[[], Item]) -> Item:
+    def run_now[Item](self, source: str, work: Callable[[], Item]) -> Item:
         """Call `work`, and charge its time to this time slice. Check `is_free` first."""
         try:
             return self._work(source, work, 0.0)
@@ -195,7 +189,7 @@ class FairScheduler:
         while self.is_overdrawn:
             await self.queue_turn(source)
 
-    async def pace(self, source: str, work: Callable[[], Awaitable[Item]]) -> Item:
+    async def pace[Item](self, source: str, work: Callable[[], Awaitable[Item]]) -> Item:
         """Run `work` so that its first step and each step after a wait are scheduled as by `run`.
 
         Otherwise all reads that wait for one event, such as a read barrier, would resume together.
@@ -235,7 +229,7 @@ class FairScheduler:
         finally:
             self._expect_next()  # Runs after the resumed steps, even if some work raised.
 
-    def _work(self, source: str, work: Callable[[], Item], more_s: float) -> Item:
+    def _work[Item](self, source: str, work: Callable[[], Item], more_s: float) -> Item:
         began_s = self._clock()
         self._is_working = True
         try:
@@ -269,7 +263,7 @@ class FairScheduler:
         self._step_s = max(used_s, _DECAY * self._step_s, self._turn_s / MAX_STEPS)
 
 
-class _Paced(Generator[Any, None, Item]):
+class _Paced[Item](Generator[Any, None, Item]):
     """Passes on what a coroutine waits for, and then waits for a turn if the scheduler is busy."""
 
     def __init__(

@@ -1,7 +1,5 @@
 """Limits the rate of a log event that clients can cause at will."""
 
-from __future__ import annotations
-
 from typing import Final
 
 MAX_LINES: Final = 10

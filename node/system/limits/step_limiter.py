@@ -4,8 +4,6 @@ Otherwise hundreds of tasks that become ready together would run in one iteratio
 heartbeats.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

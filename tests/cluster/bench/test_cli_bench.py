@@ -1,16 +1,14 @@
 """`bitnexus bench`: its errors, result files and output, and short real runs."""
 
-from __future__ import annotations
-
 import json
 import resource
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
 import pytest
 
-from bitnexus.cluster.bench.figures import Measure, Workload, read_result
+from bitnexus.cluster.bench.figures import Measure, Result, Workload, read_result
 from bitnexus.cluster.bench.loads import LOADS
 from bitnexus.cluster.bench.plan import LEDGER, Plan
 from bitnexus.cluster.bench.run import measure
@@ -18,11 +16,6 @@ from bitnexus.cluster.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.programs import require_program
 from tools.bench.copy_reads import COPY_LOADS
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from bitnexus.cluster.bench.figures import Result
 
 RESULTS = Path(__file__).parents[3] / "tools/bench/results"
 KEPT = sorted(RESULTS.glob("*.json"))

@@ -1,10 +1,7 @@
 """How loads are turned into figures for batches and each kind of client."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -12,10 +9,8 @@ from bitnexus.cluster.bench import loads
 from bitnexus.cluster.bench.figures import Measure, Workload
 from bitnexus.cluster.bench.loads import LOADS, measure_loads
 from bitnexus.cluster.bench.plan import Plan, Recorder
+from bitnexus.cluster.bench.stage import Stage
 from bitnexus.cluster.bench.timings import Timings
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.bench.stage import Stage
 
 pytestmark = pytest.mark.asyncio
 

@@ -1,7 +1,5 @@
 """Parsing the output of other programs and the kernel: wrk, /proc, HTTP responses, metrics."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

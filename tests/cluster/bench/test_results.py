@@ -1,9 +1,7 @@
 """Benchmark results: their file, ratios, tables and charts."""
 
-from __future__ import annotations
-
 import math
-from typing import TYPE_CHECKING
+from pathlib import Path
 from xml.etree import ElementTree as ET
 
 import msgspec
@@ -25,9 +23,6 @@ from bitnexus.cluster.bench.plan import LEDGER
 from bitnexus.cluster.bench.ratios import compare, headlines, peers_of, times_better
 from bitnexus.cluster.bench.report import print_comparison, print_result, write_pictures
 from bitnexus.cluster.drawing import Axis, Bar, Chart
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 SVG = "{http://www.w3.org/2000/svg}"
 

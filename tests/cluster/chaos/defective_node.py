@@ -11,6 +11,18 @@ from collections import deque
 from functools import partial
 from pathlib import Path
 
+lazy from bitnexus.consensus.accounts import checks
+lazy from bitnexus.node.api.messages import serializers
+lazy from bitnexus.node.books import statements
+lazy from bitnexus.node.index import process_handle as indexer
+lazy from bitnexus.node.member import replica
+lazy from bitnexus.node.runtime import format_switch
+lazy from bitnexus.node.runtime import node as server
+lazy from bitnexus.node.runtime import writer as saving
+lazy from bitnexus.storage.chain import store
+lazy from bitnexus.storage.lmdb.environment import Environment
+lazy from bitnexus.storage.postgres import decision_rows
+
 sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 
 import lmdb
@@ -26,7 +38,6 @@ FATAL_BLOCK = 20
 
 def stale_reads():
     """A linearizable read does not confirm that this node is still the leader."""
-    from bitnexus.node.runtime import node as server  # noqa: PLC0415 - a node's own modules load under its own clock
 
     async def read_barrier(self, *, timeout_s):
         return self.applied_index
@@ -36,10 +47,6 @@ def stale_reads():
 
 def early_acknowledgement():
     """Saves are reported as durable too early, so the latest saves are never on disk."""
-    from bitnexus.node.index import process_handle as indexer  # noqa: PLC0415 - a node's own modules load under its own clock
-    from bitnexus.node.runtime import format_switch  # noqa: PLC0415 - a node's own modules load under its own clock
-    from bitnexus.node.runtime import writer as saving  # noqa: PLC0415 - a node's own modules load under its own clock
-
     chains = []
 
     def work(self, loop):
@@ -70,7 +77,6 @@ def early_acknowledgement():
 
 def no_dedup():
     """Ids are not checked against the chain."""
-    from bitnexus.node.member import replica  # noqa: PLC0415 - a node's own modules load under its own clock
 
     class Blind:
         def places(self, ids):
@@ -92,8 +98,6 @@ def no_dedup():
 
 def crash():
     """The event loop raises an unexpected exception once, and the supervisor restarts the node."""
-    from bitnexus.node.member import replica  # noqa: PLC0415 - a node's own modules load under its own clock
-
     crashed = _data_dir() / "crashed"
     apply = replica.Replica._apply
 
@@ -108,8 +112,6 @@ def crash():
 
 def stale_leader():
     """A leader confirms no reads, and continues to serve them until it learns of a new leader."""
-    from bitnexus.node.runtime import node as server  # noqa: PLC0415 - a node's own modules load under its own clock
-
     confirm, has_led = server.Node.read_barrier, False
 
     async def read_barrier(self, *, timeout_s):
@@ -137,16 +139,12 @@ def meta_sync_off():
 
     A start would repeat the lost write, so the defect disables that too.
     """
-    from bitnexus.storage.chain import store  # noqa: PLC0415 - a node's own modules load under its own clock
-
     _replace(lmdb, "open", partial(lmdb.open, metasync=False))
     _replace(store, "find_unfinished_write", lambda *_: None)
 
 
 def failed_sync_ignored():
     """A write whose sync has failed counts as durable."""
-    from bitnexus.storage.lmdb.environment import Environment  # noqa: PLC0415 - a node's own modules load under its own clock
-
     write = Environment.write
 
     def write_or_ignore(self, work, **options):
@@ -162,17 +160,11 @@ def failed_sync_ignored():
 
 def no_floors():
     """Floors are not checked."""
-    from bitnexus.consensus.accounts import checks  # noqa: PLC0415 - a node's own modules load under its own clock
-
     _replace(checks, "check_floors", lambda _changes: None)
 
 
 def wrong_views():
     """Events lack captures, statements count their first day twice, and PostgreSQL lacks debits."""
-    from bitnexus.node.api.messages import serializers  # noqa: PLC0415 - a node's own modules load under its own clock
-    from bitnexus.node.books import statements  # noqa: PLC0415 - a node's own modules load under its own clock
-    from bitnexus.storage.postgres import decision_rows  # noqa: PLC0415 - a node's own modules load under its own clock
-
     decision_item, postings_value = serializers.decision_item, decision_rows._postings_value
 
     def without_captures(recorded, scope):

@@ -4,16 +4,16 @@ Each operation takes effect at one instant between its start and its end, so eve
 linearizable. All randomness comes from one seeded generator.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from hashlib import sha256
-from typing import TYPE_CHECKING
+from random import Random
 
 import msgspec
 
 from bitnexus.cluster.chaos.history import (
     FORMAT,
+    AnyLine,
+    AnyOperation,
     BlockRead,
     ChainBlock,
     ChainHashes,
@@ -36,11 +36,6 @@ from bitnexus.cluster.chaos.history import (
     Write,
 )
 from bitnexus.consensus.merkle import CompactRange, inclusion_proof, leaf_hash
-
-if TYPE_CHECKING:
-    from random import Random
-
-    from bitnexus.cluster.chaos.history import AnyLine, AnyOperation
 
 NODES = ("node-1", "node-2", "node-3")
 USERS = ("ada", "bob", "eve")

@@ -36,6 +36,11 @@ from tests.support.subprocesses import run_captured
 
 ID = UUID(int=7)
 DEADLINE_S = 20.0
+CLIENT_ERRORS = [
+    name
+    for name in bitnexus.__all__
+    if getattr(getattr(bitnexus, name), "__module__", "") == "bitnexus.node.client.errors"
+]
 
 
 @pytest.fixture
@@ -253,7 +258,7 @@ def test_every_error_of_a_call_is_a_client_error_that_says_what_to_do():
     assert issubclass(InvalidContentError, InvalidTransactionError)
     assert issubclass(UsageError, ValueError)
     assert not issubclass(UsageError, UnavailableError)
-    for name in bitnexus._NAMES["node.client.errors"].split():
+    for name in CLIENT_ERRORS:
         error = getattr(bitnexus, name)
         assert issubclass(error, LedgerClientError)
         assert error.__doc__

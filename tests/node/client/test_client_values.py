@@ -46,7 +46,7 @@ ARGUMENTS = {
     "folder": Path("data"),
 }
 """Constructor arguments that cannot be text."""
-EXPORTED = [getattr(bitnexus, name) for name in bitnexus._HOMES]
+EXPORTED = [getattr(bitnexus, name) for name in bitnexus.__all__]
 ERRORS = [one for one in EXPORTED if isinstance(one, type) and issubclass(one, Exception)]
 
 
@@ -157,11 +157,10 @@ def test_every_result_type_is_exported():
     def named(hint):
         return {hint}.union(*map(named, typing.get_args(hint))) if type(hint) is not list else set()
 
-    names = {**vars(typing), **{name: getattr(bitnexus, name) for name in bitnexus._HOMES}}
     pending = set()
     for name, call in inspect.getmembers(LedgerClient):
         if not name.startswith("_"):
-            pending |= named(eval(call.__annotations__["return"], names))  # noqa: S307 - our source
+            pending |= named(typing.get_type_hints(call)["return"])
     seen = set()
     while pending:
         kind = pending.pop()

@@ -3,8 +3,6 @@
 It runs in separate processes, because coverage tracing would otherwise be measured too.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

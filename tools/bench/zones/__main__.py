@@ -7,8 +7,6 @@ The command gets its own network namespace, in which nftables redirects every co
 preloaded into the command and its descendants.
 """
 
-from __future__ import annotations
-
 import argparse
 import ctypes
 import os

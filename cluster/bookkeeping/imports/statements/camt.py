@@ -1,9 +1,9 @@
 """Reads ISO 20022 bank-to-customer statements (CAMT.053) of any schema version."""
 
-from __future__ import annotations
-
 import re
-from typing import TYPE_CHECKING, Final, NoReturn
+from collections.abc import Iterator
+from decimal import Decimal
+from typing import Final, NoReturn
 from xml.etree.ElementTree import Element, TreeBuilder
 from xml.parsers import expat
 
@@ -17,10 +17,6 @@ from bitnexus.cluster.bookkeeping.imports.statements.model import (
     stated_day,
     usable_id,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from decimal import Decimal
 
 _NOT_BOOKED: Final = frozenset({"PDNG", "INFO", "FUTR"})
 _MAX_DEPTH: Final = 100

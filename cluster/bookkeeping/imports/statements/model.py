@@ -1,7 +1,5 @@
 """A bank statement, independent of its file format, and the parsers of its values."""
 
-from __future__ import annotations
-
 import re
 from datetime import date
 from decimal import Decimal

@@ -3,17 +3,17 @@
 One parser reads both, because banks also omit end tags in files that claim to be XML.
 """
 
-from __future__ import annotations
-
 import html
 import re
 from collections import Counter
 from datetime import date
-from typing import TYPE_CHECKING, Final
+from decimal import Decimal
+from typing import Final
 from xml.etree.ElementTree import Element
 
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.names import listed
+from bitnexus.cluster.bookkeeping.imports.options import FileOptions
 from bitnexus.cluster.bookkeeping.imports.statements.model import (
     BankEntry,
     BankStatement,
@@ -22,11 +22,6 @@ from bitnexus.cluster.bookkeeping.imports.statements.model import (
     stated_day,
     usable_id,
 )
-
-if TYPE_CHECKING:
-    from decimal import Decimal
-
-    from bitnexus.cluster.bookkeeping.imports.options import FileOptions
 
 _TOKEN: Final = re.compile(
     r"<!\[CDATA\[(?P<data>.*?)(?:\]\]>|\Z)|<!--.*?(?:-->|\Z)|<(?P<declaration>![A-Za-z])"

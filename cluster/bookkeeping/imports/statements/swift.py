@@ -4,12 +4,12 @@ The `mt940` library parses each entry. This module splits the file into statemen
 because the library keeps only the last balances of a file, and merges some consecutive entries.
 """
 
-from __future__ import annotations
-
 import logging
 import re
+from collections.abc import Iterator
 from datetime import date
-from typing import TYPE_CHECKING, Final, NamedTuple
+from decimal import Decimal
+from typing import Final, NamedTuple
 
 import mt940
 
@@ -22,10 +22,6 @@ from bitnexus.cluster.bookkeeping.imports.statements.model import (
     stated_day,
     usable_id,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from decimal import Decimal
 
 _TAG: Final = re.compile(r"(?:\{.*\{4:|[\x01\x03]*):(2[0158]|6[01245]|86|13|34|90|NS)([A-Z]?):")
 _TRAILER: Final = re.compile(r"-(?:\}.*|\x03|X{3})?\s*")

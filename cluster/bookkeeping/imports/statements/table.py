@@ -1,38 +1,34 @@
 """Presents the statements of one account as a table."""
 
-from __future__ import annotations
-
 import codecs
 import re
+from collections.abc import Iterator
 from copy import copy
 from datetime import date, timedelta
+from decimal import Decimal
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final
+from typing import BinaryIO, Final
 
 import msgspec
 
 from bitnexus.cluster.bookkeeping.imports.balances import Period, exact_sum
+from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.errors import RowFinding, TableError
-from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, NO_COLUMN
-from bitnexus.cluster.bookkeeping.imports.rows import NumberCell
+from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, NO_COLUMN, FileOptions
+from bitnexus.cluster.bookkeeping.imports.rows import NumberCell, Row
 from bitnexus.cluster.bookkeeping.imports.statements.camt import read_camt
-from bitnexus.cluster.bookkeeping.imports.statements.model import usable_id
+from bitnexus.cluster.bookkeeping.imports.statements.model import (
+    BankEntry,
+    BankStatement,
+    usable_id,
+)
 from bitnexus.cluster.bookkeeping.imports.statements.ofx import read_ofx
 from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
 from bitnexus.cluster.bookkeeping.imports.totals import BALANCES_MATCH, ONE_BALANCE
 from bitnexus.consensus.accounts.operations import MAX_MEMO_BYTES, MAX_REFERENCE_BYTES
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.system.files.text import TextFileError, decode_text
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from decimal import Decimal
-    from typing import BinaryIO
-
-    from bitnexus.cluster.bookkeeping.imports.entries import Fault
-    from bitnexus.cluster.bookkeeping.imports.options import FileOptions
-    from bitnexus.cluster.bookkeeping.imports.rows import Row
-    from bitnexus.cluster.bookkeeping.imports.statements.model import BankEntry, BankStatement
+lazy from bitnexus.cluster.bookkeeping.imports.statements.swift import read_mt940
 
 MAX_FILE_BYTES: Final = 64 << 20
 _MAX_REMITTANCE_BYTES: Final = 32 << 10
@@ -61,8 +57,6 @@ def open_statement(stream: BinaryIO, name: str, options: FileOptions) -> Table:
         )
     text = _decode(stream, options.encoding)
     if name == "MT940":
-        from bitnexus.cluster.bookkeeping.imports.statements.swift import read_mt940  # noqa: PLC0415 - only for MT940
-
         statements = read_mt940(text)
     else:
         statements = read_ofx(text, options) if name == "OFX" else read_camt(text)

@@ -1,10 +1,7 @@
 """Client timeouts, and the detection of a node that never responds, on a fake clock."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from types import SimpleNamespace
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 import httpx
@@ -15,11 +12,8 @@ from bitnexus.cluster.chaos.checks.case import RunRule
 from bitnexus.cluster.chaos.checks.judge import judge
 from bitnexus.cluster.chaos.clients import caller as callers
 from bitnexus.cluster.chaos.clients.caller import Caller, Offer
-from bitnexus.cluster.chaos.history import FORMAT, End, Header, Machine
+from bitnexus.cluster.chaos.history import FORMAT, AnyLine, End, Header, Machine
 from bitnexus.node.api.http.jobs import INTERNAL
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.chaos.history import AnyLine
 
 S = 1_000_000
 HEADER = Header(format=FORMAT, scenario="x", seed=0, started="now", nodes=("node1",))

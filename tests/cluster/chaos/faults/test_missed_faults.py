@@ -11,13 +11,7 @@ import pytest
 
 from bitnexus.cluster.chaos import fault_context
 from bitnexus.cluster.chaos.clients import observer
-from bitnexus.cluster.chaos.fault_context import (
-    Effect,
-    FaultContext,
-    NoEffectError,
-    SkippedError,
-    choose,
-)
+from bitnexus.cluster.chaos.fault_context import Effect, FaultContext, NoEffectError, choose
 from bitnexus.cluster.chaos.faults import nemesis
 from bitnexus.cluster.chaos.faults.nemesis import Nemesis
 from bitnexus.cluster.chaos.history import FaultRecord, SkippedFault
@@ -25,6 +19,7 @@ from bitnexus.cluster.chaos.journal import Journal
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.scenario import FaultSpec, injection
 from bitnexus.cluster.chaos.sites.site import Site, SiteOptions
+from bitnexus.cluster.chaos.targets import SkippedError
 from bitnexus.cluster.chaos.testbed import LedgerCluster, SessionOptions
 from tests.node.virtual_loop import VirtualLoop
 
