@@ -44,7 +44,7 @@ FALLBACK_TESTS: Final = (
     "tests/cluster/offline/test_audit.py",
     "tests/cluster/offline/test_bulk_restore.py",
     "tests/cluster/offline/test_payment_chains.py",
-    "tests/node/runtime/test_bulk_copy.py",
+    "tests/node/runtime/copies/test_bulk_copy.py",
     "tests/stored_data/test_releases.py",
     "tests/storage/index/test_index.py",
     "tests/storage/index/test_index_records.py",

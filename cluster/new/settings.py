@@ -8,7 +8,7 @@ import msgspec
 from bitnexus.node.config import NODE_FILE, NodeConfig, read_toml
 from bitnexus.node.protocol.outcomes import MemberState
 from bitnexus.node.protocol.shapes import Cluster
-from bitnexus.node.runtime.shared_settings import COMPARED, INHERITED, without_secrets
+from bitnexus.node.runtime.membership.shared_settings import COMPARED, INHERITED, without_secrets
 from bitnexus.storage.paths import in_subdirectories
 
 INDIRECT_PREFIXES: Final = ("env:", "file:/")

@@ -57,11 +57,11 @@ from bitnexus.node.protocol.outcomes import (
     Refusal,
     RefusedError,
 )
-from bitnexus.node.runtime.dry_run import DryRun
-from bitnexus.node.runtime.list_results import dry_result, explain_decline, recorded_result
-from bitnexus.node.runtime.lock_order import LockOrder, reopen_advice
-from bitnexus.node.runtime.required_format import require_format_of
-from bitnexus.node.runtime.write_budget import check_budget
+from bitnexus.node.runtime.writes.dry_run import DryRun
+from bitnexus.node.runtime.writes.list_results import dry_result, explain_decline, recorded_result
+from bitnexus.node.runtime.writes.lock_order import LockOrder, reopen_advice
+from bitnexus.node.runtime.writes.required_format import require_format_of
+from bitnexus.node.runtime.writes.write_budget import check_budget
 
 TIMEOUT_S: Final = 10.0
 

@@ -32,8 +32,8 @@ from bitnexus.node.keys.chain_tokens import (
 from bitnexus.node.member.replica import Replica
 from bitnexus.node.protocol.input.uuid7 import new_transaction_id
 from bitnexus.node.protocol.outcomes import Outcome, Refusal, RefusedError, Wait
-from bitnexus.node.runtime.calls import SubmissionTracker
 from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
+from bitnexus.node.runtime.writes.calls import SubmissionTracker
 from bitnexus.node.system.aio.futures import resolver
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.recent import Place

@@ -21,11 +21,11 @@ from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.replica import Replica
 from bitnexus.node.peers.report import Report
 from bitnexus.node.protocol.outcomes import ClusterStatus
-from bitnexus.node.runtime.approvals import ChangeApprovals
+from bitnexus.node.runtime.membership.approvals import ChangeApprovals
 from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.parts.services import Proofs, Services
-from bitnexus.node.runtime.status import cluster_status
+from bitnexus.node.runtime.reporting.status import cluster_status
 from bitnexus.node.testing.loop import MemoryLoop
 from bitnexus.node.testing.stores import CachedChain, MemoryIndex
 from bitnexus.storage.index.recent import Lookup, RecentIndex

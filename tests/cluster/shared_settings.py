@@ -1,7 +1,7 @@
 """The settings that a new member copies from its cluster, with values other than the defaults."""
 
 from bitnexus.node.config import NodeConfig
-from bitnexus.node.runtime.shared_settings import shared_settings
+from bitnexus.node.runtime.membership.shared_settings import shared_settings
 
 SHARED = {
     "audit_all_writes": True,

@@ -12,8 +12,8 @@ from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
 from bitnexus.node.api.messages.serializers import cluster_shape
 from bitnexus.node.config import ConfigError, NodeConfig
 from bitnexus.node.protocol.outcomes import ChainFormatError
-from bitnexus.node.runtime import format_switch
-from bitnexus.node.runtime.administration import Administration
+from bitnexus.node.runtime.membership import format_switch
+from bitnexus.node.runtime.membership.administration import Administration
 from bitnexus.node.runtime.node import Node
 from tests.cluster.member_stage import Load
 from tests.node.cli_stage import run

@@ -16,7 +16,7 @@ from bitnexus.node.keys.access import clients_digest, load_clients
 from bitnexus.node.protocol.access_file import AccessFile
 from bitnexus.node.protocol.shapes import MemberState
 from bitnexus.node.recovery.bootstrap import Invitation
-from bitnexus.node.runtime.shared_settings import (
+from bitnexus.node.runtime.membership.shared_settings import (
     COMPARED,
     COPY_SETTINGS,
     INHERITED,

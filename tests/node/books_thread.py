@@ -66,7 +66,9 @@ def _serve(tmp_path_factory):
 def node_log(tmp_path, monkeypatch):
     """The file node1.log, which receives each audit line without a delay."""
     with (tmp_path / "node1.log").open("w", encoding="utf-8", buffering=1) as stream:
-        monkeypatch.setattr("bitnexus.node.runtime.audit_log.current_queue", lambda: stream)
+        monkeypatch.setattr(
+            "bitnexus.node.runtime.reporting.audit_log.current_queue", lambda: stream
+        )
         yield tmp_path / "node1.log"
 
 

@@ -15,8 +15,8 @@ from random import Random
 
 import psycopg
 
-from bitnexus.node.runtime import checkpointer as module
-from bitnexus.node.runtime.checkpointer import Checkpointer
+from bitnexus.node.runtime.copies import checkpointer as module
+from bitnexus.node.runtime.copies.checkpointer import Checkpointer
 from tests.postgres_fixture import Chain
 
 BLOCKS = 2

@@ -12,7 +12,7 @@ from bitnexus.consensus.membership.changes import (
     change_transaction,
 )
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.runtime.administration import CommittedChange
+from bitnexus.node.runtime.membership.administration import CommittedChange
 
 
 class FakeAdministration:

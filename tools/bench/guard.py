@@ -48,9 +48,9 @@ from bitnexus.node.member.effects import Effects
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.member.replica import Replica
-from bitnexus.node.runtime.calls import SubmissionTracker
 from bitnexus.node.runtime.monitors.routing import RoutingView
 from bitnexus.node.runtime.node import Node
+from bitnexus.node.runtime.writes.calls import SubmissionTracker
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.index.recent import Lookup, Place, RecentIndex
 

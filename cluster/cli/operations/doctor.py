@@ -51,6 +51,7 @@ from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.shapes import Cluster, Problem
 from bitnexus.node.protocol.token_types import TOKENS_PATH, ApiToken, TokenPage
 from bitnexus.node.recovery.bootstrap import Bootstrap, load_bootstrap, lost_chain
+from bitnexus.node.runtime.membership.shared_settings import COMPARED, COPY_SETTINGS, INHERITED
 from bitnexus.node.runtime.monitors.certificate_alarm import (
     DAY_S,
     certificate_alarm,
@@ -59,7 +60,6 @@ from bitnexus.node.runtime.monitors.certificate_alarm import (
 )
 from bitnexus.node.runtime.monitors.disk_probe import sync_time_us
 from bitnexus.node.runtime.monitors.disk_space import AHEAD_BYTES
-from bitnexus.node.runtime.shared_settings import COMPARED, COPY_SETTINGS, INHERITED
 from bitnexus.storage.errors import StorageError, StorageFailedError
 from bitnexus.storage.lmdb.environment import has_environment
 from bitnexus.storage.lmdb.free_space import free_bytes_at

@@ -48,9 +48,9 @@ from bitnexus.node.protocol.input.references import is_uuid8
 from bitnexus.node.protocol.outcomes import ChainFormatError
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.shapes import Problem
-from bitnexus.node.runtime.lock_order import LockOrder, reopen_advice
 from bitnexus.node.runtime.node import Node
-from bitnexus.node.runtime.write_budget import WriteBudget
+from bitnexus.node.runtime.writes.lock_order import LockOrder, reopen_advice
+from bitnexus.node.runtime.writes.write_budget import WriteBudget
 
 _REJECTION_BYTES: Final = 2048
 """The share of a step of `WriteBudget` that a rejection takes."""

@@ -60,8 +60,8 @@ from bitnexus.node.protocol.input.operation_lists import items_of
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import Decided, Outcome, Refusal, RefusalReason
 from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
-from bitnexus.node.runtime.list_results import explain_decline, recorded_decline
 from bitnexus.node.runtime.node import Node
+from bitnexus.node.runtime.writes.list_results import explain_decline, recorded_decline
 
 _OK: Final = 200
 _CREATED: Final = 201

@@ -41,7 +41,7 @@ from bitnexus.node.protocol.shapes import (
     NewRecoveryKey,
     Upgrade,
 )
-from bitnexus.node.runtime.administration import CommittedChange
+from bitnexus.node.runtime.membership.administration import CommittedChange
 
 CHANGE_PARAMETERS: Final[tuple[Parameter, ...]] = (TIMEOUT,)
 

@@ -26,8 +26,8 @@ from bitnexus.node.api.messages.problems import ProblemKind, problem_reply, retr
 from bitnexus.node.api.messages.query import ChoiceParam
 from bitnexus.node.api.messages.reply import Reply, json_reply
 from bitnexus.node.protocol.shapes import Health
-from bitnexus.node.runtime.histogram import BOUNDS_S, Histogram
 from bitnexus.node.runtime.node import Node
+from bitnexus.node.runtime.reporting.histogram import BOUNDS_S, Histogram
 
 _OK: Final = 200
 _PREFIX: Final = "bitnexus_"

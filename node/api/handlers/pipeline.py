@@ -18,8 +18,8 @@ from bitnexus.node.api.messages.query import IntParam, Query
 from bitnexus.node.api.messages.reply import Reply
 from bitnexus.node.protocol.outcomes import Decided, NodeReceipt, Outcome, Wait
 from bitnexus.node.protocol.shapes import MAX_TIMEOUT_MS
-from bitnexus.node.runtime.audit_log import AuditedSubmit, Sender, audited_places
 from bitnexus.node.runtime.node import Node
+from bitnexus.node.runtime.reporting.audit_log import AuditedSubmit, Sender, audited_places
 
 type Requests = Sequence[ApiRequest]
 type Rendered = Sequence[Reply | Callable[[], Awaitable[Reply]]]

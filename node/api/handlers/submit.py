@@ -39,7 +39,7 @@ from bitnexus.node.protocol.problem_kinds import ProblemKind, fault_error
 from bitnexus.node.protocol.receipts import receipt_shape
 from bitnexus.node.protocol.shapes import BatchAnswer, BatchRefusal, Pending, Problem, Receipt
 from bitnexus.node.runtime.node import Node
-from bitnexus.node.runtime.required_format import require_format_of
+from bitnexus.node.runtime.writes.required_format import require_format_of
 
 SUBMIT_PARAMETERS: Final = (
     ChoiceParam(

@@ -29,9 +29,9 @@ from bitnexus.node.protocol.input.operation_lists import items_of
 from bitnexus.node.protocol.outcomes import Decided, LedgerError, Refusal, RefusalReason
 from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
 from bitnexus.node.protocol.shapes import Problem
-from bitnexus.node.runtime.dry_run import DryRun
-from bitnexus.node.runtime.list_results import dry_result, recorded_result
 from bitnexus.node.runtime.node import Node
+from bitnexus.node.runtime.writes.dry_run import DryRun
+from bitnexus.node.runtime.writes.list_results import dry_result, recorded_result
 from bitnexus.storage.errors import DamagedBlockError
 
 type Results = list[bytes | Problem]

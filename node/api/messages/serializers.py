@@ -42,7 +42,7 @@ from bitnexus.node.protocol.outcomes import (
     ReceiptStatus,
 )
 from bitnexus.node.protocol.receipts import receipt_shape
-lazy from bitnexus.node.runtime.administration import CommittedChange
+lazy from bitnexus.node.runtime.membership.administration import CommittedChange
 
 _POSITION_TEXTS: Final = tuple(map(str, range(MAX_BLOCK_TRANSACTIONS)))
 _PAYLOAD_DECODER: Final = msgspec.msgpack.Decoder(Any)

@@ -15,7 +15,7 @@ from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.consensus.raft import Raft
 from bitnexus.node.runtime.monitors.certificate_alarm import CertificateMonitor
 from bitnexus.node.runtime.monitors.clock_alarm import chain_ahead_s, chain_alarm
-lazy from bitnexus.node.runtime.checkpointer import Checkpointer
+lazy from bitnexus.node.runtime.copies.checkpointer import Checkpointer
 
 PAUSE_S: Final = 5.0
 OUTAGE_ALARM_S: Final = 10

@@ -20,14 +20,14 @@ from bitnexus.node.member.loop_timer import MICROS_PER_MILLI
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.replica import Replica
 from bitnexus.node.recovery.bootstrap import Bootstrap, check_chain_format
-from bitnexus.node.runtime.account_snapshots import AccountSnapshots
-from bitnexus.node.runtime.approvals import ChangeApprovals
-from bitnexus.node.runtime.block_clock import BlockClock
+from bitnexus.node.runtime.clocks.block_clock import BlockClock
+from bitnexus.node.runtime.disk.account_snapshots import AccountSnapshots
 from bitnexus.node.runtime.loop import NANOS_PER_MICRO, MemberLoop
+from bitnexus.node.runtime.membership.approvals import ChangeApprovals
 from bitnexus.node.runtime.monitors.disk_space import ChainDiskSpace
 from bitnexus.node.runtime.parts.owner import Owner, Send
 from bitnexus.node.runtime.parts.stores import Stores
-from bitnexus.node.runtime.status import alarms_of, rejection_alarms
+from bitnexus.node.runtime.reporting.status import alarms_of, rejection_alarms
 from bitnexus.storage.index.recent import Lookup, RecentIndex
 from bitnexus.storage.lmdb.environment import Room
 

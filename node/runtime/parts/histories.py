@@ -5,14 +5,18 @@ from functools import partial
 
 from bitnexus.consensus.messages import MemberId
 from bitnexus.node.config import NodeConfig
-from bitnexus.node.runtime.continuous_backup import ContinuousBackup
+from bitnexus.node.runtime.copies.continuous_backup import ContinuousBackup
 from bitnexus.node.runtime.monitors.history_watch import HistoryMonitor
 from bitnexus.node.runtime.monitors.rollback_monitor import RollbackMonitor
 from bitnexus.node.runtime.parts.core import Core
-from bitnexus.node.runtime.status import CHECKPOINT_POLL_S, AppliedBlocks, checkpoint_metrics
+from bitnexus.node.runtime.reporting.status import (
+    CHECKPOINT_POLL_S,
+    AppliedBlocks,
+    checkpoint_metrics,
+)
 from bitnexus.storage.chain.store import ChainStore
-lazy from bitnexus.node.runtime import checkpointer
-lazy from bitnexus.node.runtime.checkpointer import Checkpointer
+lazy from bitnexus.node.runtime.copies import checkpointer
+lazy from bitnexus.node.runtime.copies.checkpointer import Checkpointer
 lazy from bitnexus.node.runtime.monitors.postgres_divergence import PostgresComparison
 
 

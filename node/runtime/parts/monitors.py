@@ -11,7 +11,7 @@ from bitnexus.node.runtime.parts.owner import Owner, Spawn
 from bitnexus.node.runtime.parts.peers import Peers
 from bitnexus.node.runtime.parts.stores import Stores
 from bitnexus.node.system.log import current_queue
-lazy from bitnexus.node.runtime.checkpointer import Checkpointer
+lazy from bitnexus.node.runtime.copies.checkpointer import Checkpointer
 
 
 class Monitors:

@@ -9,17 +9,17 @@ from bitnexus.node.peers.report import Report
 from bitnexus.node.peers.transport import Transport
 from bitnexus.node.protocol.outcomes import MemberState
 from bitnexus.node.recovery.bootstrap import check_name
-from bitnexus.node.runtime.administration import Administration
-from bitnexus.node.runtime.bulk_copy import BulkCopy, is_far_behind
+from bitnexus.node.runtime.copies.bulk_copy import BulkCopy, is_far_behind
 from bitnexus.node.runtime.cosigning import Cosigner
-from bitnexus.node.runtime.format_switch import NewChain
+from bitnexus.node.runtime.membership.administration import Administration
+from bitnexus.node.runtime.membership.format_switch import NewChain
+from bitnexus.node.runtime.membership.promotion_guard import PromotionGuard
+from bitnexus.node.runtime.membership.shared_settings import shared_settings
 from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 from bitnexus.node.runtime.parts.core import Core
 from bitnexus.node.runtime.parts.histories import Histories
 from bitnexus.node.runtime.parts.owner import Owner
 from bitnexus.node.runtime.parts.stores import Stores
-from bitnexus.node.runtime.promotion_guard import PromotionGuard
-from bitnexus.node.runtime.shared_settings import shared_settings
 
 
 class Peers:

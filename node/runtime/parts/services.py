@@ -15,12 +15,12 @@ from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.node.proofs.witness.client import WitnessClient
 from bitnexus.node.proofs.witness.submitter import WitnessSubmitter
 from bitnexus.node.protocol.input.signing import FileSigner
-from bitnexus.node.runtime.approvals import ChangeApprovals
-from bitnexus.node.runtime.calls import SubmissionTracker
 from bitnexus.node.runtime.cosigning import APPLY_S, Cosigner
+from bitnexus.node.runtime.membership.approvals import ChangeApprovals
 from bitnexus.node.runtime.parts.owner import Owner, Send
-from bitnexus.node.runtime.request_signatures import RequestSignatures
-from bitnexus.node.runtime.status import Applied, AppliedBlocks
+from bitnexus.node.runtime.reporting.status import Applied, AppliedBlocks
+from bitnexus.node.runtime.writes.calls import SubmissionTracker
+from bitnexus.node.runtime.writes.request_signatures import RequestSignatures
 from bitnexus.storage.chain.contract import Chain
 from bitnexus.storage.errors import DamagedBlockError
 

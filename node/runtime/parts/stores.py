@@ -9,8 +9,8 @@ from bitnexus.node.index.process_handle import Indexer
 from bitnexus.node.index.scrub_clock import ScrubPace
 from bitnexus.node.recovery.bootstrap import Bootstrap
 from bitnexus.node.recovery.startup_repair.at_start import index_repaired, open_repaired
-from bitnexus.node.runtime.damage import DamageHandler
-from bitnexus.node.runtime.deferred_audit import DeferredAudit
+from bitnexus.node.runtime.disk.damage import DamageHandler
+from bitnexus.node.runtime.disk.deferred_audit import DeferredAudit
 from bitnexus.node.runtime.parts.owner import Owner
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedStoreError

@@ -12,7 +12,7 @@ from bitnexus.cluster.bookkeeping.imports import transfer_lookup, transfers
 from bitnexus.cluster.bookkeeping.imports.transfer_lookup import Clue, Payment, get_transfers
 from bitnexus.cluster.cli.accounts import import_undo
 from bitnexus.cluster.errors import ExitCode
-from bitnexus.node.runtime import write_budget
+from bitnexus.node.runtime.writes import write_budget
 from tests.node.books_stage import served_books
 from tests.node.books_thread import Served
 from tests.support.loop_thread import LoopThread

@@ -16,9 +16,9 @@ lazy from bitnexus.node.api.messages import serializers
 lazy from bitnexus.node.books import statements
 lazy from bitnexus.node.index import process_handle as indexer
 lazy from bitnexus.node.member import replica
-lazy from bitnexus.node.runtime import format_switch
 lazy from bitnexus.node.runtime import node as server
-lazy from bitnexus.node.runtime import writer as saving
+lazy from bitnexus.node.runtime.disk import writer as saving
+lazy from bitnexus.node.runtime.membership import format_switch
 lazy from bitnexus.storage.chain import store
 lazy from bitnexus.storage.lmdb.environment import Environment
 lazy from bitnexus.storage.postgres import decision_rows

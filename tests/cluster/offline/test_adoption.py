@@ -26,7 +26,7 @@ from bitnexus.node.index.stored import open_index, read_secret
 from bitnexus.node.keys.identity import IdentityError, load_identity, unused_text
 from bitnexus.node.protocol.outcomes import LostChainError
 from bitnexus.node.recovery.bootstrap import Invitation, load_bootstrap, open_chain
-from bitnexus.node.runtime.deferred_audit import DeferredAudit
+from bitnexus.node.runtime.disk.deferred_audit import DeferredAudit
 from bitnexus.node.system.files.damaged_blocks import save_damaged
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending

@@ -21,7 +21,7 @@ from bitnexus.consensus.block import tip_after
 from bitnexus.node.index.range_audit import RangeReport, audit_range
 from bitnexus.node.index.stored import open_index
 from bitnexus.node.index.workers import Workers
-from bitnexus.node.runtime import deferred_audit
+from bitnexus.node.runtime.disk import deferred_audit
 from bitnexus.node.system.files.pending_audit import PENDING_AUDIT_FILE, load_pending, save_pending
 from bitnexus.storage.index.store import IndexStore
 from tests.cluster.offline.bank_chains import (

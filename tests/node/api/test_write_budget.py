@@ -7,7 +7,7 @@ import pytest_asyncio
 
 from bitnexus import InvalidTransactionError, NewTransfer
 from bitnexus.node.books.queries import QueryService
-from bitnexus.node.runtime import write_budget
+from bitnexus.node.runtime.writes import write_budget
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import pay, send_operations, served_books, statuses
 

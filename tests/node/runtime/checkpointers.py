@@ -5,7 +5,7 @@ import contextlib
 from contextlib import asynccontextmanager
 from random import Random
 
-from bitnexus.node.runtime.checkpointer import Checkpointer
+from bitnexus.node.runtime.copies.checkpointer import Checkpointer
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
 from bitnexus.storage.postgres.compare import Comparison, compare
 from tests.support.waiting import until

@@ -7,7 +7,7 @@ import pytest
 
 from bitnexus.node.api.streams.event_position import StreamPosition
 from bitnexus.node.api.streams.events import EventEncoding, EventFeed
-from bitnexus.node.runtime.status import AppliedBlocks
+from bitnexus.node.runtime.reporting.status import AppliedBlocks
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 from tests.node.fake_ledger import FakeNode

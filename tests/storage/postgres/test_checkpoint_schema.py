@@ -10,7 +10,7 @@ import pytest
 from psycopg import AsyncConnection, errors
 from psycopg.types.json import Jsonb
 
-from bitnexus.node.runtime.checkpointer import Checkpointer
+from bitnexus.node.runtime.copies.checkpointer import Checkpointer
 from bitnexus.storage.postgres import checkpoint
 from bitnexus.storage.postgres.checkpoint import (
     CheckpointLockedError,

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from bitnexus.node.runtime.continuous_backup import _PROGRAM
+from bitnexus.node.runtime.copies.continuous_backup import _PROGRAM
 from tools.bench import soak
 from tools.bench.soak_verdict import find_growth
 

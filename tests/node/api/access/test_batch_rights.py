@@ -15,7 +15,7 @@ from bitnexus.node.api.messages.request import ApiRequest
 from bitnexus.node.keys.access import ApiClient, Users
 from bitnexus.node.protocol.problem_kinds import ProblemError
 from bitnexus.node.protocol.rights import Right
-from bitnexus.node.runtime.write_budget import ACCOUNT_BYTES, MAX_BYTES
+from bitnexus.node.runtime.writes.write_budget import ACCOUNT_BYTES, MAX_BYTES
 
 NODE = SimpleNamespace(chain_format=2, next_timestamp_us=0, is_full=False)
 PAYMENT = {"key": "k", "from": "a", "to": "b", "amount": "1", "currency": "EUR"}

@@ -10,8 +10,8 @@ from bitnexus.node.config import NodeConfig
 from bitnexus.node.protocol.outcomes import BackupStatus
 from bitnexus.node.recovery.repository.messages import Checked, Reached
 from bitnexus.node.recovery.repository.repository import segment_name
-from bitnexus.node.runtime import continuous_backup
-from bitnexus.node.runtime.continuous_backup import IDLE_S, RETRY_S, ContinuousBackup
+from bitnexus.node.runtime.copies import continuous_backup
+from bitnexus.node.runtime.copies.continuous_backup import IDLE_S, RETRY_S, ContinuousBackup
 from tests.node.recovery.repository.stage import back_up, contents, try_backup
 
 pytestmark = pytest.mark.asyncio

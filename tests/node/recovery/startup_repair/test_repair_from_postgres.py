@@ -10,7 +10,7 @@ import pytest
 from bitnexus.node.protocol.outcomes import NodeFailedError
 from bitnexus.node.recovery.startup_repair import at_start
 from bitnexus.node.recovery.startup_repair import from_postgres as archive
-from bitnexus.node.runtime import damage as repairs
+from bitnexus.node.runtime.disk import damage as repairs
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.postgres.read import stored_block

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from bitnexus.node.recovery.repository.divergence import divergence_at
-from bitnexus.node.runtime import checkpointer, continuous_backup
+from bitnexus.node.runtime.copies import checkpointer, continuous_backup
 from bitnexus.node.runtime.monitors import postgres_divergence, rollback_monitor, takeover_monitor
 from tests.node.probes import record
 from tests.node.real_nodes import started_nodes

@@ -6,7 +6,7 @@ from structlog.testing import capture_logs
 
 from bitnexus.cluster.simulation.walks.delivery import SECOND_US
 from bitnexus.node.runtime.monitors.clock_alarm import ClockLog
-from bitnexus.node.runtime.status import alarms_of
+from bitnexus.node.runtime.reporting.status import alarms_of
 from tests.consensus.raft_network import Network
 
 

@@ -67,7 +67,7 @@ from bitnexus.node.proofs.signed_head import Head, approval_text, is_valid_signa
 from bitnexus.node.protocol.outcomes import JobProgress
 from bitnexus.node.recovery.bootstrap import Bootstrap
 from bitnexus.node.recovery.startup_repair.blocks import hard_state_after
-from bitnexus.node.runtime.job_meter import JobMeter
+from bitnexus.node.runtime.reporting.job_meter import JobMeter
 from bitnexus.node.system.aio.futures import Waiters, uninterrupted
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
 from bitnexus.node.system.log import get_logger

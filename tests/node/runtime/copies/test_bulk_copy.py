@@ -17,8 +17,8 @@ from bitnexus.node.config import load_config
 from bitnexus.node.peers.signatures import SignedChanges, SignReply, SignRequest, decode_signing
 from bitnexus.node.proofs.signed_head import Head, approval_text, origin_of
 from bitnexus.node.recovery.bootstrap import Bootstrap, Invitation, dump_invitation, dump_member
-from bitnexus.node.runtime import bulk_copy
-from bitnexus.node.runtime.bulk_copy import BulkCopy, ChainCopiedError
+from bitnexus.node.runtime.copies import bulk_copy
+from bitnexus.node.runtime.copies.bulk_copy import BulkCopy, ChainCopiedError
 from bitnexus.node.system.files.pending_audit import load_pending
 from bitnexus.storage.chain.store import ChainStore
 from tests.cluster.offline.bank_chains import SAVE, pay, run_until, wrong_balance
@@ -213,14 +213,14 @@ async def test_a_new_member_is_killed_at_every_stage_and_finds_its_peers_defects
         await nodes[0].read_barrier(timeout_s=120)
         leader = next(node for node in nodes if node.status().role == "leader")
         await leader.administration.add(new, timeout_s=120)
-        await killed("node.runtime.bulk_copy.save_pending", 1)
+        await killed("node.runtime.copies.bulk_copy.save_pending", 1)
         assert 1 == len(chain_of(folder))
         await killed(SAVE, 2)
         assert (141, range(1, 141)) == (len(chain_of(folder)), load_pending(folder, 999))
         assert bytes_of(blocks[:141]) != chain_of(folder), "the bad signature was copied"
-        await killed("node.runtime.deferred_audit.RangeReport", 1)
+        await killed("node.runtime.disk.deferred_audit.RangeReport", 1)
         assert range(1, 211) == load_pending(folder, 999)
-        await killed("node.runtime.deferred_audit.save_pending", 2)
+        await killed("node.runtime.disk.deferred_audit.save_pending", 2)
         assert range(101, 211) == load_pending(folder, 999)
         status = await run_until(folder, lambda node: node.obstacle)
     cause = "the deferred verification failed: block 158: decision"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bitnexus.node.runtime.checkpointer import ALARM_RETRY_S
+from bitnexus.node.runtime.copies.checkpointer import ALARM_RETRY_S
 from tests.node.runtime.checkpointers import (
     FakeSleep,
     all_of,

@@ -5,7 +5,7 @@ import time
 import pytest
 from structlog.testing import capture_logs
 
-from bitnexus.node.runtime.block_clock import CLOCK_FILE, BlockClock
+from bitnexus.node.runtime.clocks.block_clock import CLOCK_FILE, BlockClock
 
 
 def block_clock(directory):

@@ -17,7 +17,7 @@ from queue import SimpleQueue
 
 from bitnexus.consensus.block import Block
 from bitnexus.consensus.ready import Save
-from bitnexus.node.runtime.histogram import Histogram
+from bitnexus.node.runtime.reporting.histogram import Histogram
 from bitnexus.node.system.aio.failure_guard import FailureGuard
 from bitnexus.storage.chain.contract import Chain
 from bitnexus.storage.errors import NoSpaceError

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bitnexus.node.runtime.time_base import TimeBase
+from bitnexus.node.runtime.clocks.time_base import TimeBase
 
 SECOND_US = 1_000_000
 DAY_S = 86_400

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from bitnexus.node.runtime.continuous_backup import ContinuousBackup
+from bitnexus.node.runtime.copies.continuous_backup import ContinuousBackup
 from bitnexus.node.system.aio.child_process import ChildProcess
 from tests.node.real_nodes import cluster_folders
 

@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal, Membership
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.protocol.outcomes import UnknownChangeError
-from bitnexus.node.runtime.administration import Administration
+from bitnexus.node.runtime.membership.administration import Administration
 from bitnexus.node.runtime.node import Node
 from tests.node.real_nodes import cluster_folders, free_ports, started_nodes
 from tests.support.waiting import spin_until

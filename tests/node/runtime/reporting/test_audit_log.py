@@ -12,7 +12,7 @@ import pytest_asyncio
 from msgspec.structs import replace
 
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
-from bitnexus.node.runtime import audit_log
+from bitnexus.node.runtime.reporting import audit_log
 from bitnexus.node.system.log import LogQueue
 from tests.node.api.http.batched_writes import Writes
 from tests.node.books_stage import pay, served_books

@@ -10,7 +10,7 @@ import pytest
 from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.membership.changes import ChangeError, Membership
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.runtime.promotion_guard import PromotionGuard
+from bitnexus.node.runtime.membership.promotion_guard import PromotionGuard
 
 
 def member(name):

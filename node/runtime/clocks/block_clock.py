@@ -10,7 +10,7 @@ import msgspec
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.consensus.payload import DECODE_ERRORS
-from bitnexus.node.runtime.time_base import SavedTimeBase, TimeBase
+from bitnexus.node.runtime.clocks.time_base import SavedTimeBase, TimeBase
 from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.node.system.log import get_logger
 

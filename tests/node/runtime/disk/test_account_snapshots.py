@@ -17,7 +17,7 @@ from bitnexus.consensus.accounts import table
 from bitnexus.consensus.accounts.results import AccountState, encode_result
 from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.node.protocol.outcomes import NodeFailedError
-from bitnexus.node.runtime import account_snapshots
+from bitnexus.node.runtime.disk import account_snapshots
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.index.account_snapshot import (
     SNAPSHOT_FILE,

@@ -5,7 +5,7 @@ rule again at the leader, for locks that race.
 """
 
 from bitnexus.consensus.accounts.operations import LockPeriod, Operation
-from bitnexus.node.runtime.dry_run import BooksNode
+from bitnexus.node.runtime.writes.dry_run import BooksNode
 
 
 class LockOrder:

@@ -15,12 +15,12 @@ from bitnexus.node.protocol.outcomes import (
     MemberHealth,
     MemberStatus,
 )
-from bitnexus.node.runtime.damage import DamageHandler
+from bitnexus.node.runtime.disk.damage import DamageHandler
 from bitnexus.node.runtime.monitors.clock_alarm import clock_alarm
 from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 from bitnexus.storage.chain.contract import Chain
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
-lazy from bitnexus.node.runtime.checkpointer import Checkpointer
+lazy from bitnexus.node.runtime.copies.checkpointer import Checkpointer
 
 CHECKPOINT_POLL_S: Final = 3.0
 """How often an idle checkpointer checks PostgreSQL."""

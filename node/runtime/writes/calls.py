@@ -15,7 +15,7 @@ from bitnexus.node.member.lock_guard import is_valid_author
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.protocol.input.uuid7 import new_record_id, new_transaction_id
 from bitnexus.node.protocol.outcomes import Outcome, Wait
-from bitnexus.node.runtime.histogram import Histogram
+from bitnexus.node.runtime.reporting.histogram import Histogram
 from bitnexus.node.system.aio.deadlines import Deadlines
 
 

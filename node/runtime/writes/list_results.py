@@ -21,7 +21,7 @@ from bitnexus.node.protocol.input.times import time_text
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.operation_results import AnyResult, DeclinedTransfer, OperationResult
 from bitnexus.node.protocol.outcomes import LedgerError, NodeReceipt
-from bitnexus.node.runtime.dry_run import BooksNode
+from bitnexus.node.runtime.writes.dry_run import BooksNode
 from bitnexus.storage.errors import DamagedBlockError
 
 _NO_RECEIPT: Final = NodeReceipt(bytes(16), 0, 0, b"", 0)

@@ -8,7 +8,7 @@ from bitnexus.consensus.block import InvalidTransactionError
 from bitnexus.node.member.build_outcome import queue_full
 from bitnexus.node.member.pending_submissions import PendingSubmissions, Waiter
 from bitnexus.node.protocol.outcomes import Accepted, NodeReceipt, Refusal, RefusalReason, Wait
-from bitnexus.node.runtime.calls import SubmissionTracker
+from bitnexus.node.runtime.writes.calls import SubmissionTracker
 from tests.node.replica_network import transaction
 
 pytestmark = pytest.mark.asyncio

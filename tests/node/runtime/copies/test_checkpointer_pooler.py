@@ -14,7 +14,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from bitnexus.node.runtime import checkpointer as module
+from bitnexus.node.runtime.copies import checkpointer as module
 from tests.node.runtime.checkpointers import (
     all_of,
     compared,

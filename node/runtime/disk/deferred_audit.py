@@ -17,8 +17,8 @@ from bitnexus.node.config import NodeConfig
 from bitnexus.node.index.range_audit import RangeReport, audit_range
 from bitnexus.node.index.workers import Workers
 from bitnexus.node.protocol.outcomes import JobProgress
-from bitnexus.node.runtime.damage import DamageHandler
-from bitnexus.node.runtime.job_meter import JobMeter
+from bitnexus.node.runtime.disk.damage import DamageHandler
+from bitnexus.node.runtime.reporting.job_meter import JobMeter
 from bitnexus.node.system.aio.futures import uninterrupted
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
 from bitnexus.node.system.log import get_logger

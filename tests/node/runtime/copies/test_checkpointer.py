@@ -13,8 +13,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from bitnexus.cluster.local.postgres import EmbeddedPostgres
-from bitnexus.node.runtime import checkpointer as module
-from bitnexus.node.runtime.checkpointer import (
+from bitnexus.node.runtime.copies import checkpointer as module
+from bitnexus.node.runtime.copies.checkpointer import (
     ALARM_RETRY_S,
     GATHER_S,
     LAST_RETRY_S,
@@ -22,7 +22,7 @@ from bitnexus.node.runtime.checkpointer import (
     STAND_BY_S,
     Checkpointer,
 )
-from bitnexus.node.runtime.status import checkpoint_metrics, checkpoint_status
+from bitnexus.node.runtime.reporting.status import checkpoint_metrics, checkpoint_status
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.postgres import checkpoint
 from bitnexus.storage.postgres.checkpoint import CheckpointStore

@@ -9,6 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from bitnexus.node.config import NODE_FILE, NodeConfig, dump_toml
+from bitnexus.node.runtime.disk.writer import WriterThread
 from bitnexus.node.runtime.monitors import disk_space
 from bitnexus.node.runtime.monitors.disk_probe import sync_time_us
 from bitnexus.node.runtime.monitors.disk_space import (
@@ -17,7 +18,6 @@ from bitnexus.node.runtime.monitors.disk_space import (
     ChainDiskSpace,
     DiskSpaceMonitor,
 )
-from bitnexus.node.runtime.writer import WriterThread
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import NoSpaceError

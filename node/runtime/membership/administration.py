@@ -30,8 +30,8 @@ from bitnexus.node.protocol.outcomes import (
     NoLeaderError,
     UnknownChangeError,
 )
-from bitnexus.node.runtime.format_switch import NewChain
 from bitnexus.node.runtime.loop import MemberLoop
+from bitnexus.node.runtime.membership.format_switch import NewChain
 from bitnexus.node.system.log import get_logger
 from bitnexus.node.system.printable import printable
 

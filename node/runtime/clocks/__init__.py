@@ -1,0 +1,1 @@
+"""The clock from which a node takes the time of its blocks."""

@@ -1,0 +1,1 @@
+"""Changes of the cluster's members, its leader and its chain format."""

@@ -1,0 +1,1 @@
+"""The status, metrics and logs of a node."""
