@@ -223,7 +223,7 @@ def _to_document(genesis: Genesis) -> dict[str, object]:
     ]
     return {
         "name": genesis.name,
-        "created": created.strftime("%Y-%m-%dT%H:%M:%S.%fZ"),
+        "created": created.isoformat(timespec="microseconds").replace("+00:00", "Z"),
         "members": members,
     }
 

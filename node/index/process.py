@@ -17,6 +17,7 @@ import time
 from collections.abc import Sequence
 from contextlib import closing
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from typing import Final
 
@@ -95,6 +96,7 @@ def _serve(
         closing(_open_index(index_dir, chain, reserve_bytes, secret, filter_bytes)) as index,
     ):
         _report("applied", index.applied_index, "")
+        import_module("numpy")  # at the first payment, an upgrade may have replaced its files
         scrubber = _scrubber_of(chain, index)
         scrub, position = ScrubClock(scrubber, pace), ScrubPosition(chain, scrubber)
         if position.is_saved:

@@ -5,9 +5,11 @@ operating-system thread, so a loop in a greenlet appears to run in every other g
 Django then refuses all ORM calls. This loop therefore always gets a real thread.
 """
 
+import _thread
 import asyncio
 import atexit
 import os
+import queue
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator
@@ -130,7 +132,7 @@ class ThreadCall[Value]:
         self._outcome: tuple[Value] | BaseException | None = None
         self._waiters: dict[asyncio.Event, asyncio.AbstractEventLoop] = {}
         if _is_gevent_active():
-            unpatched("_thread", "start_new_thread")(self._run, (function,))
+            unpatched(_thread, "start_new_thread")(self._run, (function,))
         else:
             threading.Thread(None, self._run, "bitnexus-call", (function,), daemon=True).start()
 
@@ -167,7 +169,7 @@ def start_thread[Value](create: Callable[[], Value], run: Callable[[Value], None
         threading.Thread(target=run, args=(value,), name="bitnexus-ledger", daemon=True).start()
         return value
     # gevent's sockets and selectors work only in the thread that created them.
-    created: SimpleQueue[Value | OSError] = unpatched("queue", "SimpleQueue")()
+    created: SimpleQueue[Value | OSError] = unpatched(queue, "SimpleQueue")()
 
     def main() -> None:
         try:
@@ -178,7 +180,7 @@ def start_thread[Value](create: Callable[[], Value], run: Callable[[Value], None
             created.put(own)
             run(own)
 
-    unpatched("_thread", "start_new_thread")(main, ())
+    unpatched(_thread, "start_new_thread")(main, ())
     if isinstance(outcome := created.get(), OSError):
         raise outcome
     return outcome

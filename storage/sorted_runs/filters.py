@@ -7,12 +7,13 @@ runs would need one test instead of about ten, but every commit would dirty rand
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import cache
 from hashlib import sha256
 from importlib import import_module
 from itertools import islice
 from struct import Struct
-from threading import Thread
+from threading import Event, Thread
 from typing import Final
 
 lazy import numpy as np
@@ -106,16 +107,25 @@ class FilterBuilder:
 
 
 @cache
-def _numpy_loader() -> Thread:
-    """Start importing numpy in a thread, so that the import does not block the event loop."""
-    thread = Thread(target=import_module, args=("numpy",), name="numpy", daemon=True)
-    thread.start()
-    return thread
+def _numpy_import() -> Event:
+    """Start importing numpy in a thread, so that the import does not block the event loop.
+
+    The event is set if the import succeeds. It can fail if an upgrade has replaced the files.
+    """
+
+    def load() -> None:
+        with suppress(ImportError):
+            import_module("numpy")
+            imported.set()
+
+    imported = Event()
+    Thread(target=load, name="numpy", daemon=True).start()
+    return imported
 
 
 def make_sieve(keys: Sequence[bytes]) -> Sieve:
     """Return a function that selects the `keys` that a given filter may contain."""
-    if len(keys) >= MANY_KEYS and not _numpy_loader().is_alive():
+    if len(keys) >= MANY_KEYS and _numpy_import().is_set():
         return _sieve_many(keys)
     return _sieve_few(keys)
 

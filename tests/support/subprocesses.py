@@ -33,5 +33,5 @@ def run_pytest(folder, *arguments, code=None):
 
 def run_python(program, *arguments):
     done = run_captured([sys.executable, "-c", program, *arguments], timeout=DEADLINE_S)
-    assert (0, "") == (done.returncode, done.stderr)
+    assert (0, "") == (done.returncode, done.stderr), done.stderr
     return done.stdout

@@ -73,7 +73,7 @@ def problem_reply(problem: Problem, headers: tuple[tuple[bytes, bytes], ...] = (
     return Reply(problem.status, encode_json(problem), PROBLEM_JSON, headers)
 
 
-type Handled = ProblemError | LedgerError | ChangeError | BlockNotFoundError | DamagedBlockError
+Handled = ProblemError | LedgerError | ChangeError | BlockNotFoundError | DamagedBlockError
 
 
 def error_reply(error: Handled) -> Reply:

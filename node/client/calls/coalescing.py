@@ -42,8 +42,11 @@ class _Entry[Item](msgspec.Struct):
     item: Item
     size_bytes: int
     call: Call
-    outcome: "asyncio.Future[Any]"  # noqa: UP037 - keeps the import lazy
-    """The result, or the `Call` if the item continues alone."""
+    outcome: Any
+    """A future of the result, or of the `Call` if the item continues alone.
+
+    The type is not spelled, because that would make a blocking client import asyncio.
+    """
 
     def settle(self, outcome: object) -> None:
         """Deliver the outcome, unless the caller was cancelled."""

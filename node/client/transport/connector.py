@@ -4,12 +4,13 @@ A lookup cannot be interrupted, so it gets its own thread. In a thread pool, the
 hanging name would block the other nodes' names and the application's own work.
 """
 
+import _thread
 import os
 import sys
 from collections.abc import Callable, Collection, Coroutine
 from contextlib import suppress
-from importlib import import_module
 from time import monotonic
+from types import ModuleType
 from typing import Any, Final, Protocol
 lazy import socket
 lazy import ssl
@@ -111,13 +112,13 @@ class _Lookup:
         self.began = monotonic()
         self.answer: list[Any] | ConnectError | None = None
         try:
-            unpatched("_thread", "start_new_thread")(self._run, (host, port))
+            unpatched(_thread, "start_new_thread")(self._run, (host, port))
         except RuntimeError:  # the interpreter is shutting down
             self._run(host, port)
 
     def _run(self, host: str, port: int) -> None:
         try:
-            self.answer = unpatched("socket", "getaddrinfo")(host, port, type=socket.SOCK_STREAM)
+            self.answer = unpatched(socket, "getaddrinfo")(host, port, type=socket.SOCK_STREAM)
         except (OSError, ValueError) as error:
             self.answer = ConnectError(str(error))
 
@@ -173,7 +174,7 @@ def acknowledged_bytes(own: Any) -> int:  # noqa: ANN401 - each event loop has i
     return 0
 
 
-def unpatched(module: str, name: str) -> Any:  # noqa: ANN401 - any attribute
+def unpatched(module: ModuleType, name: str) -> Any:  # noqa: ANN401 - any attribute
     """Return an attribute of a standard module, as it is without gevent's patches."""
     monkey = sys.modules.get("gevent.monkey")
-    return monkey.get_original(module, name) if monkey else getattr(import_module(module), name)
+    return monkey.get_original(module.__name__, name) if monkey else getattr(module, name)

@@ -46,8 +46,17 @@ def test_lookups_do_not_wait_for_the_numpy_import(monkeypatch):
     ways = Mock()
     monkeypatch.setattr(filters, "_sieve_few", ways.few)
     monkeypatch.setattr(filters, "_sieve_many", ways.many)
-    loader = Mock(is_alive=Mock(side_effect=[True, False]))
-    monkeypatch.setattr(filters, "_numpy_loader", lambda: loader)
+    loader = Mock(is_set=Mock(side_effect=[False, True]))
+    monkeypatch.setattr(filters, "_numpy_import", lambda: loader)
     make_sieve(KEYS)
     make_sieve(KEYS)
     assert ["few", "many"] == [name for name, *_ in ways.mock_calls]
+
+
+def test_lookups_continue_if_numpy_cannot_be_imported(monkeypatch):
+    """An upgrade can replace the files of a running node."""
+    monkeypatch.setattr(filters, "import_module", Mock(side_effect=ImportError))
+    monkeypatch.setattr(filters, "Thread", lambda target, **_: Mock(start=target))
+    monkeypatch.setattr(filters, "_numpy_import", filters._numpy_import.__wrapped__)
+    monkeypatch.setattr(filters, "_sieve_few", few := Mock())
+    assert few.return_value is make_sieve(KEYS)
