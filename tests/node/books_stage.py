@@ -128,13 +128,14 @@ def pay(source, target, amount, **more):
 
 
 @asynccontextmanager
-async def served_books(directory, clients=TOKENS, **options):
+async def served_books(directory, clients=TOKENS, size=3, **options):
+    """Yield the `Books` of a follower, or of the only node."""
     options.setdefault("initial_chain_format", 3)
-    async with running_cluster(directory, tokens=clients, **options) as cluster:
-        _, follower, _ = await cluster.leader_first()
-        server = await cluster.serve(follower)
+    async with running_cluster(directory, size, tokens=clients, **options) as cluster:
+        *_, name = await cluster.leader_first()
+        server = await cluster.serve(name)
         async with http_client(f"{server.url}/api/v1/ledger/") as http:
-            yield Books(cluster.nodes[follower], server, http, cluster.secrets)
+            yield Books(cluster.nodes[name], server, http, cluster.secrets)
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -1,4 +1,7 @@
-"""Runs the cluster of `books_stage` on its own thread, for blocking clients and commands."""
+"""Runs one node of `books_stage` on its own thread, for blocking clients and commands.
+
+A single node cannot lose its leadership on a busy machine.
+"""
 
 import itertools
 import shlex
@@ -15,7 +18,7 @@ _NUMBERS = itertools.count()
 
 
 class Served:
-    """The URL of a follower, and the tokens of `books_stage`."""
+    """The URL of the node, and the tokens of `books_stage`."""
 
     def __init__(self, books):
         self.url = books.url
@@ -59,7 +62,7 @@ def real_or_memory(request, tmp_path_factory):
 
 def _serve(tmp_path_factory):
     with LoopThread() as thread:
-        yield Served(thread.enter(served_books(tmp_path_factory.mktemp("books"))))
+        yield Served(thread.enter(served_books(tmp_path_factory.mktemp("books"), size=1)))
 
 
 @pytest.fixture

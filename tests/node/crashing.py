@@ -7,7 +7,8 @@ import itertools, os, pkgutil, signal, sys
 from bitnexus.cluster.cli.app import app
 
 if sys.argv[3:5] == ["node", "run"]:
-    from bitnexus.node.runtime import bulk_copy, deferred_audit
+    from bitnexus.node.runtime.copies import bulk_copy
+    from bitnexus.node.runtime.disk import deferred_audit
     bulk_copy.MIN_BLOCKS, bulk_copy.BATCH_BLOCKS, deferred_audit.RANGE_BLOCKS = 70, 70, 50
 else:
     from bitnexus.cluster.offline import chain_builder, pipeline
