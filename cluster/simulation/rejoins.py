@@ -10,7 +10,7 @@ from typing import Final
 
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND
 from bitnexus.cluster.simulation.machine import Cluster, Machine
-from bitnexus.node.runtime.monitors.members_watch import ALARM_S
+from bitnexus.node.runtime.monitors.cluster_health import ALARM_S
 
 POLL_US: Final = 250_000
 REJOIN_S: Final = int(ALARM_S) + 1

@@ -32,7 +32,7 @@ from bitnexus.node.keys.chain_tokens import (
 from bitnexus.node.member.replica import Replica
 from bitnexus.node.protocol.input.uuid7 import new_transaction_id
 from bitnexus.node.protocol.outcomes import Outcome, Refusal, RefusedError, Wait
-from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
+from bitnexus.node.runtime.monitors.member_monitor import MemberMonitor
 from bitnexus.node.runtime.writes.calls import SubmissionTracker
 from bitnexus.node.system.aio.futures import resolver
 from bitnexus.storage.errors import DamagedBlockError
@@ -92,10 +92,10 @@ class TokenRegistry:
         replica: Replica,
         queries: QueryService,
         calls: SubmissionTracker,
-        watch: Callable[[], MemberMonitor],
+        monitor: Callable[[], MemberMonitor],
     ) -> None:
         self._state, self._replica = state, replica
-        self._queries, self._calls, self._watch = queries, calls, watch
+        self._queries, self._calls, self._monitor = queries, calls, monitor
         self._after = Place(0, 0)
         self._end = Place(replica.applied_index + 1, 0)
         self._later: list[TokenRecord] = []
@@ -173,7 +173,7 @@ class TokenRegistry:
         """Wait briefly until all members have applied a block. Return the names of the others."""
         deadline_s = time.monotonic() + min(timeout_s, MEMBERS_WAIT_S)
         while True:
-            behind = self._watch().members_before(index)
+            behind = self._monitor().tracker.members_before(index)
             if not any(behind.values()) or time.monotonic() >= deadline_s:
                 return sorted(behind)
             await asyncio.sleep(_POLL_S)
@@ -188,7 +188,7 @@ class TokenRegistry:
         return self._has_tokens and (
             self._replica.halt_reason is not None
             or self._replica.raft.leader is None
-            or self._watch().is_behind
+            or self._monitor().tracker.is_behind
             or time.monotonic() > self._state.check_due_s
         )
 
@@ -231,7 +231,7 @@ class TokenRegistry:
             self._later += records
             if self._state.damage is None:
                 self._apply_later()
-                asyncio.get_running_loop().call_soon(self._watch().report_now)
+                asyncio.get_running_loop().call_soon(self._monitor().report_now)
 
     def _apply_later(self) -> None:
         for record in self._later:

@@ -22,7 +22,8 @@ from bitnexus.node.member.replica import Replica
 from bitnexus.node.peers.report import Report
 from bitnexus.node.protocol.outcomes import ClusterStatus
 from bitnexus.node.runtime.membership.approvals import ChangeApprovals
-from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
+from bitnexus.node.runtime.monitors.member_monitor import MemberMonitor
+from bitnexus.node.runtime.monitors.routing import RoutingAdvisor
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.parts.services import Proofs, Services
 from bitnexus.node.runtime.reporting.status import cluster_status
@@ -64,7 +65,7 @@ class MemoryNode(Node):
         self.loop = MemoryLoop(replica, chain, index)
         self._services = Services(chain, replica, self.loop, queries)
         self._proofs = Proofs(self, self._services, approvals, key, send=_drop)
-        self._watch = MemberMonitor(replica, own_report=self._report, connected=tuple, send=_drop)
+        self._monitor = MemberMonitor(replica, own_report=self._report, connected=tuple, send=_drop)
         self.cluster_id, self.is_running = chain.cluster_id, True
         self.loop.run()  # wins the election
         replica.format_switch.request(self.config.max_chain_format)
@@ -78,12 +79,12 @@ class MemoryNode(Node):
 
     def status(self) -> ClusterStatus:
         """Return the status of the cluster and its only member."""
-        return cluster_status(NAME, NAME, self._services.raft, self._watch)
+        return cluster_status(NAME, NAME, self._services.raft, self._monitor)
 
     @property
-    def monitor(self) -> MemberMonitor:
-        """The monitor of the only member."""
-        return self._watch
+    def routing(self) -> RoutingAdvisor:
+        """The advisor, which recommends the only member."""
+        return self._monitor.routing
 
     @property
     def incarnations(self) -> tuple[bytes, ...]:

@@ -26,7 +26,7 @@ def alarms_of(cluster, name):
 
 @pytest.mark.asyncio
 async def test_alarms_lead_to_the_rejoin_that_resumes_the_majority(tmp_path, monkeypatch):
-    monkeypatch.setattr("bitnexus.node.runtime.monitors.members_watch.ALARM_S", 1.0)
+    monkeypatch.setattr("bitnexus.node.runtime.monitors.cluster_health.ALARM_S", 1.0)
     async with running_cluster(tmp_path, http=True) as cluster:
         failed, removed, stale = await cluster.leader_first()
         await cluster.stop(stale)

@@ -116,7 +116,7 @@ class FakeNode:
         self.leader = "node1"
         self.leader_since_s = 0.0
         view = RoutingView("node1", ("node1",))
-        self.monitor = SimpleNamespace(routing=view, count_read=lambda: None)
+        self.routing = SimpleNamespace(view=view, count_read=lambda: None)
         self.searched = 100
         self.damaged = set()
         self.alarms = self.active_alarms = ()

@@ -3,7 +3,7 @@
 import pytest
 
 from bitnexus.node.keys.access import remove_client
-from bitnexus.node.runtime.monitors import members_watch
+from bitnexus.node.runtime.monitors import cluster_health
 from tests.node.access_stage import RIGHTS
 from tests.support.in_process_cluster import running_cluster
 from tests.support.waiting import until
@@ -15,7 +15,7 @@ def access_alarms(nodes):
 
 @pytest.mark.asyncio
 async def test_token_revoked_on_one_node_raises_an_alarm_on_both(tmp_path, monkeypatch):
-    monkeypatch.setattr(members_watch, "ALARM_S", 0.5)
+    monkeypatch.setattr(cluster_health, "ALARM_S", 0.5)
     tokens = {name: (rights, ()) for name, rights in RIGHTS.items()}
     async with running_cluster(tmp_path, 2, http=True, tokens=tokens) as cluster:
         nodes = cluster.nodes.values()

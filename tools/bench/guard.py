@@ -95,7 +95,7 @@ class Front:
         self.applied_blocks = None
         self.cluster_id = self.members.leader.replica.raft.appends.cluster_id
         self.incarnations = (self.cluster_id,)
-        self.monitor = SimpleNamespace(routing=RoutingView("guard", ("guard",)))
+        self.routing = SimpleNamespace(view=RoutingView("guard", ("guard",)))
 
     def _offer(self, submission: Submission) -> None:
         if not self.members.events:

@@ -17,6 +17,13 @@ from typing import Final
 
 import msgspec
 
+from bitnexus.consensus.membership.members import Member
+from bitnexus.consensus.messages import MemberId
+from bitnexus.node.config import split_address
+from bitnexus.node.member.replica import Replica
+from bitnexus.node.peers.report import Report
+from bitnexus.node.runtime.monitors.member_tracker import MemberTracker
+
 BUSY: Final = 0.75
 """The share of the time for which a busy event loop runs or waits for a processor."""
 CALM: Final = 0.2
@@ -24,6 +31,10 @@ CALM: Final = 0.2
 BUSY_CHECKS: Final = 2
 CALM_CHECKS: Final = 5
 """The number of consecutive checks that start and end the busy state."""
+NEAR_S: Final = 0.005
+"""The longest round trip to a follower that takes over clients from a busy leader."""
+TROUBLE_MEMORY_S: Final = 30.0
+"""How long a follower takes over no clients after it has lagged or reported a problem."""
 _SCHEDSTAT: Final = Path("/proc/thread-self/schedstat")
 
 
@@ -61,6 +72,105 @@ class RoutingView(msgspec.Struct, frozen=True):
             return pool if self.is_leader_busy else pool[:1]
         is_crowded = kind is RequestKind.LINEARIZABLE_READ and self.is_busy and self.node in pool
         return pool if self.is_unfit or is_crowded else ()
+
+
+class RoutingAdvisor:
+    """Keeps a node's `RoutingView` current, and selects the pool if the node leads."""
+
+    def __init__(self, replica: Replica, tracker: MemberTracker) -> None:
+        self._replica = replica
+        self._raft = replica.raft
+        self._tracker = tracker
+        self._load = LoadMeter()
+        self._relievers: tuple[MemberId, ...] = ()
+        self._is_unfit = False
+        self._view: RoutingView | None = None
+        """The cached view, which is valid while `_view_leader` leads."""
+        self._view_leader: MemberId | None = None
+
+    @property
+    def view(self) -> RoutingView:
+        """The facts for the node's recommendations. They are cached for the HTTP responses."""
+        if self._view is None or self._view_leader != self._raft.leader:
+            self._view = self._make_view()
+            self._view_leader = self._raft.leader
+        return self._view
+
+    @property
+    def write_nodes(self) -> tuple[str, ...]:
+        """The members over which clients should spread. Empty unless this leader is busy."""
+        if self._raft.leader != self._raft.member or self.view.wants_all_writes:
+            return ()
+        return self.view.preferred(RequestKind.WRITE)
+
+    def count_read(self) -> None:
+        """Count a linearizable read of a client."""
+        self._load.reads += 1
+
+    def check(self, now_s: float, own_report: Report, *, has_lagged: bool) -> None:
+        """Update the load, and the followers that can relieve this member if it leads."""
+        members, version = self._tracker.members, own_report.version
+        own = next((member for member in members if member.public_key == self._raft.member), None)
+        self._is_unfit = has_lagged or own_report.is_slow
+        self._relievers = ()
+        if own is not None and self._raft.leader == own.public_key:
+            self._relievers = tuple(
+                member.public_key for member in members if self._can_relieve(member, own, version)
+            )
+        reports = [report for key in self._relievers if (report := self._tracker.last_report(key))]
+        self._load.check(
+            now_s,
+            runnable_s=runnable_s(),
+            applied=self._replica.transactions_applied,
+            pool_reads_per_s=sum(report.reads_per_s for report in reports),
+        )
+        self.invalidate()
+
+    def invalidate(self) -> None:
+        """Discard the cached view, because a report or the load has changed."""
+        self._view = None
+
+    def with_load(self, report: Report) -> Report:
+        """Return this node's report with its load and its relievers."""
+        return msgspec.structs.replace(
+            report,
+            relievers=self._relievers,
+            is_busy=self._load.is_busy,
+            reads_per_s=self._load.reads_per_s,
+        )
+
+    def _make_view(self) -> RoutingView:
+        names = {member.public_key: member.name for member in self._tracker.members}
+        own = names.get(self._raft.member, "")
+        leader = self._raft.leader
+        is_busy = self._load.is_busy
+        if leader is None or leader not in names:
+            return RoutingView(own)
+        is_leader = leader == self._raft.member
+        source = self._tracker.last_report(leader)
+        relievers = self._relievers if is_leader else source.relievers if source else ()
+        return RoutingView(
+            own,
+            pool=tuple(names[key] for key in (leader, *relievers) if key in names),
+            is_leader_busy=is_busy if is_leader else source is not None and source.is_busy,
+            is_busy=is_busy,
+            is_unfit=self._is_unfit and not is_leader,
+        )
+
+    def _can_relieve(self, member: Member, leader: Member, version: str) -> bool:
+        """Return True for a near, healthy voter that serves requests exactly as the leader does."""
+        key = member.public_key
+        if (peer := self._tracker.peers.get(key)) is None or peer.report is None:
+            return False
+        return (
+            key in self._raft.log.roster.latest.voters
+            and peer.least_round_trip_s <= NEAR_S
+            and self._tracker.checked_s - peer.troubled_s >= TROUBLE_MEMORY_S
+            and not (self._tracker.is_silent(key) or peer.access_differs_s)
+            and peer.report.version == version
+            # On the leader's host, forwarding would take processor time from the leader.
+            and split_address(member.peer)[0] != split_address(leader.peer)[0]
+        )
 
 
 class LoadMeter:

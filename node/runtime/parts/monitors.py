@@ -25,8 +25,9 @@ class Monitors:
         peers: Peers,
         checkpointer: Checkpointer | None,
     ) -> None:
-        self._node, self._indexer, self._core, self._watch = node, stores.indexer, core, peers.watch
-        raft = core.raft
+        self._node, self._indexer, self._core = node, stores.indexer, core
+        self._members = peers.monitor
+        raft, tracker = core.raft, peers.monitor.tracker
         dependencies = [
             # A save into a replaced file halts the node and never completes.
             Dependency("disk", lambda: None if raft.alarm else raft.save_started_us),
@@ -37,12 +38,12 @@ class Monitors:
         if queue is not None:
             dependencies.append(Dependency("log", lambda: queue.progress))
         self.stalls = StallMonitor(
-            dependencies, successors=peers.watch.successors, transfer=self._transfer_if_running
+            dependencies, successors=tracker.successors, transfer=self._transfer_if_running
         )
         self.slowness = SlownessMonitor(
             peers.own.name,
             raft,
-            reports=peers.watch.voter_reports,
+            reports=tracker.voter_reports,
             transfer=self._transfer_if_running,
         )
         self.readers = ReaderAlarms(stores.chain, stores.index)
@@ -67,7 +68,7 @@ class Monitors:
         core, loop = self._core, self._core.loop
         meter = DelayMeter(stall_us=core.raft.config.stall_us)
         spawn(self.warnings.run())
-        self._watch.start()
+        self._members.start()
         spawn(self.stalls.run())
         spawn(meter.run(core.random, lambda: loop.limit_stall(self.slowness.limit_stall(meter))))
         spawn(self.slowness.run(lambda: meter.measure(loop.save_waits_s, core.disk_space.sync_us)))
@@ -75,8 +76,8 @@ class Monitors:
 
     def delay_cause(self) -> str:
         """Return why requests time out on this node, or an empty string if no cause is known."""
-        replica = self._core.replica
-        cause = replica.halt_reason or self._watch.leaderless_reason or replica.no_space_reason
+        replica, health = self._core.replica, self._members.health
+        cause = replica.halt_reason or health.leaderless_reason or replica.no_space_reason
         return str(cause) or "; ".join(map(str, self.stalls.alarms))
 
     def _index_progress(self) -> tuple[str, int]:

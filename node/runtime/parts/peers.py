@@ -15,7 +15,7 @@ from bitnexus.node.runtime.membership.administration import Administration
 from bitnexus.node.runtime.membership.format_switch import NewChain
 from bitnexus.node.runtime.membership.promotion_guard import PromotionGuard
 from bitnexus.node.runtime.membership.shared_settings import shared_settings
-from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
+from bitnexus.node.runtime.monitors.member_monitor import MemberMonitor
 from bitnexus.node.runtime.parts.core import Core
 from bitnexus.node.runtime.parts.histories import Histories
 from bitnexus.node.runtime.parts.owner import Owner
@@ -59,7 +59,7 @@ class Peers:
         if node.copies_in_bulk and is_far_behind(raft, bootstrap):
             self.copy = BulkCopy(config, bootstrap, stores.chain, self.transport)
         self.settings = shared_settings(config)
-        self.watch = MemberMonitor(
+        self.monitor = MemberMonitor(
             core.replica,
             own_report=report,
             connected=lambda: self.transport.connected,
@@ -69,7 +69,7 @@ class Peers:
         self.promotions = PromotionGuard(
             raft,
             own_donors=stores.audit.index_donors,
-            last_report=self.watch.last_report,
+            last_report=self.monitor.tracker.last_report,
             connected=lambda: self.transport.connected,
         )
         self.administration = Administration(
@@ -89,9 +89,9 @@ class Peers:
             "peer_messages_sent_total": self.transport.counters.sent,
             "peer_bytes_sent_total": self.transport.counters.sent_bytes,
             "peers_unusable_total": self.transport.counters.unusable,
-            "members_silent": self.watch.count(MemberState.SILENT),
-            "members_behind": self.watch.count(MemberState.BEHIND),
-            "leaderless_s": self.watch.leaderless_s,
+            "members_silent": self.monitor.health.count(MemberState.SILENT),
+            "members_behind": self.monitor.health.count(MemberState.BEHIND),
+            "leaderless_s": self.monitor.health.leaderless_s,
         }
 
     def connect(self) -> None:
@@ -109,7 +109,7 @@ class Peers:
         return peer.hex() if member is None else member.name
 
     def _on_message(self, peer: MemberId, raw: bytes) -> None:
-        if self.key_guard.receive(peer, raw) or self.watch.receive(peer, raw):
+        if self.key_guard.receive(peer, raw) or self.monitor.receive(peer, raw):
             return
         if self.copy is not None:
             self.copy.receive(peer, raw)
@@ -117,6 +117,6 @@ class Peers:
             self._core.loop.receive(peer, raw)
 
     def _on_connect(self, peer: MemberId) -> None:
-        self.watch.connected_again(peer)
+        self.monitor.tracker.connected_again(peer)
         self._core.approvals.on_connect(peer)
         self._core.loop.reachable(peer)

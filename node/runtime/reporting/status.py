@@ -17,7 +17,7 @@ from bitnexus.node.protocol.outcomes import (
 )
 from bitnexus.node.runtime.disk.damage import DamageHandler
 from bitnexus.node.runtime.monitors.clock_alarm import clock_alarm
-from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
+from bitnexus.node.runtime.monitors.member_monitor import MemberMonitor
 from bitnexus.storage.chain.contract import Chain
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 lazy from bitnexus.node.runtime.copies.checkpointer import Checkpointer
@@ -26,9 +26,9 @@ CHECKPOINT_POLL_S: Final = 3.0
 """How often an idle checkpointer checks PostgreSQL."""
 
 
-def cluster_status(name: str, node: str, raft: Raft, watch: MemberMonitor) -> ClusterStatus:
+def cluster_status(name: str, node: str, raft: Raft, monitor: MemberMonitor) -> ClusterStatus:
     """Return the members of the cluster `name` as the member `node` sees them, without alarms."""
-    health = watch.health()
+    health = monitor.health.by_member()
     membership = raft.log.roster.latest
     leader = next((m.name for m in membership.members if m.public_key == raft.leader), None)
     commit_index = raft.log.commit_index
@@ -50,11 +50,11 @@ def cluster_status(name: str, node: str, raft: Raft, watch: MemberMonitor) -> Cl
         ),
         alarms=(),
         checkpoint=None,
-        verdict=watch.verdict(),
+        verdict=monitor.health.verdict(),
         chain_format=raft.log.roster.format_at(raft.log.applied_index),
         recovery_key=raft.log.roster.recovery_key,
-        transactions_per_second=watch.transactions_per_second,
-        write_nodes=watch.write_nodes,
+        transactions_per_second=tuple(monitor.throughput.rates),
+        write_nodes=monitor.routing.write_nodes,
     )
 
 

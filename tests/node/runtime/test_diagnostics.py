@@ -9,7 +9,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from bitnexus.node import VERSION
 from bitnexus.node.api.handlers.health import read_metrics
 from bitnexus.node.protocol.outcomes import BehindError, NoLeaderError, RefusedError
-from bitnexus.node.runtime.monitors import members_watch
+from bitnexus.node.runtime.monitors import member_monitor
 from bitnexus.node.runtime.monitors.disk_space import AHEAD_BYTES
 from bitnexus.node.runtime.node import Node
 from tests.node.real_nodes import cluster_folders, start_all, started_nodes
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.asyncio
 
 @pytest.fixture(autouse=True)
 def frequent_reports(monkeypatch):
-    monkeypatch.setattr(members_watch, "CHECK_INTERVAL_S", 0.1)
+    monkeypatch.setattr(member_monitor, "CHECK_INTERVAL_S", 0.1)
 
 
 async def test_timeouts_and_readiness_name_a_lost_majority(tmp_path):

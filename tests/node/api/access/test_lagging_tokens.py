@@ -88,7 +88,7 @@ async def check_responses(cluster, at, expected):
 
 
 def cut_off(node, patch):
-    patch.setattr(node._parts.peers.watch, "receive", lambda *_: True)
+    patch.setattr(node._parts.peers.monitor, "receive", lambda *_: True)
 
 
 def withhold_blocks(node, patch):
@@ -142,8 +142,8 @@ async def enter(state, cluster, patch):
         case "starting":
             await cluster.stop(at)
             for other in cluster.nodes.values():  # these keep the real method
-                patch.setattr(watch := other._parts.peers.watch, "receive", watch.receive)
-            patch.setattr(type(watch), "receive", lambda *_: True)  # a start could catch up
+                patch.setattr(monitor := other._parts.peers.monitor, "receive", monitor.receive)
+            patch.setattr(type(monitor), "receive", lambda *_: True)  # a start could catch up
             await cluster.start(at)
         case "joining":
             at = await join(cluster, leader, patch)

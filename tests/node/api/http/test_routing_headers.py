@@ -31,8 +31,8 @@ async def test_real_nodes_prefer_the_leader_for_writes_and_no_node_for_reads(tmp
 
 async def test_a_busy_node_lists_the_pool_and_counts_its_linearizable_reads():
     node, reads = FakeNode(), []
-    node.monitor.routing = BUSY_LEADER
-    node.monitor.count_read = lambda: reads.append(None)
+    node.routing.view = BUSY_LEADER
+    node.routing.count_read = lambda: reads.append(None)
     async with http_api(node) as server, http_client(server.url) as http:
         spread = ["node1", "node1, node3", None]
         assert spread == routing_of(await http.post(TRANSACTIONS, json=NEW))

@@ -7,7 +7,7 @@ from bitnexus.consensus.membership.members import Member
 from bitnexus.node import VERSION
 from bitnexus.node.peers.refusals import Refusals
 from bitnexus.node.peers.report import Report, encode_report
-from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
+from bitnexus.node.runtime.monitors.member_monitor import MemberMonitor
 
 REPORT = Report(0, 0, 5, 9, "", (), VERSION, echo_us=2**62)
 """Its echo acknowledges a report, but lies in the future, so it measures no round trip."""
@@ -33,7 +33,7 @@ class MonitorStage:
         self.refusals = Refusals()
         self.sent = []
         self.now_s = 100.0
-        self.watch = MemberMonitor(
+        self.monitor = MemberMonitor(
             self.replica,
             own_report=lambda: self.own,
             connected=lambda: self.connected,
@@ -41,17 +41,20 @@ class MonitorStage:
             refusals=lambda: self.refusals,
             clock_us=lambda: round(self.now_s * 1_000_000),
         )
-        self.watch.check(self.now_s)
+        self.tracker = self.monitor.tracker
+        self.health = self.monitor.health
+        self.routing = self.monitor.routing
+        self.monitor.check(self.now_s)
 
     def pass_time(self, seconds, **reports):
         """Run a check every second, each followed by reports from the given members."""
         for _ in range(seconds):
             self.now_s += 1
-            self.watch.check(self.now_s)
+            self.monitor.check(self.now_s)
             for name, report in reports.items():
-                self.watch.receive(name.encode() * 32, encode_report(report))
+                self.monitor.receive(name.encode() * 32, encode_report(report))
 
     @property
     def words(self):
-        verdict = self.watch.verdict()
+        verdict = self.health.verdict()
         return f"{verdict.state}: {verdict.text}"

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.peers.report import decode_report, encode_report
-from bitnexus.node.runtime.monitors import members_watch, routing
+from bitnexus.node.runtime.monitors import routing
 from bitnexus.node.runtime.monitors.routing import RequestKind
 from tests.node.runtime.monitors.fake_peers import IDS, REPORT, MonitorStage
 
@@ -84,12 +84,12 @@ class Cluster:
             self.used_s[node] += rate * costs_s[node]
             stage.replica.transactions_applied += writes * round(rate)
             for _ in range(self.kinds.count(READ) * round(rate * shares[node])):
-                stage.watch.count_read()
+                stage.routing.count_read()
         return rate
 
     def _exchange_reports(self):
         for stage, used_s in zip(self.stages, self.used_s, strict=True):
-            self.monkeypatch.setattr(members_watch, "runnable_s", used_s.__float__)
+            self.monkeypatch.setattr(routing, "runnable_s", used_s.__float__)
             stage.sent.clear()
             stage.pass_time(1)
         for node in set(range(3)) - self.silent:
@@ -97,12 +97,12 @@ class Cluster:
                 receiver = self.stages[IDS.index(key)]
                 echo_us = round((receiver.now_s - self.round_trip_s[node]) * 1e6)
                 report = replace(decode_report(raw), echo_us=echo_us)
-                receiver.watch.receive(IDS[node], encode_report(report))
+                receiver.monitor.receive(IDS[node], encode_report(report))
 
     def _follow(self, kind):
         before = list(self.places)
         for client, ranking in enumerate(self.rankings):
-            if preferred := self.stages[before[client]].watch.routing.preferred(kind):
+            if preferred := self.stages[before[client]].routing.view.preferred(kind):
                 self.places[client] = NAMES.index(min(preferred, key=ranking.index))
         return sum(old != new for old, new in zip(before, self.places, strict=True))
 
@@ -147,24 +147,24 @@ def test_clients_stay_at_a_node_that_is_not_busy(monkeypatch, kinds, start, offe
 def test_local_readers_stay_at_a_busy_node(monkeypatch):
     cluster = Cluster(monkeypatch, [READ])
     cluster.run(2)
-    assert () == cluster.stages[0].watch.routing.preferred(LOCAL_READ)
+    assert () == cluster.stages[0].routing.view.preferred(LOCAL_READ)
 
 
 @pytest.mark.parametrize("offered", [0, 300])
 def test_writers_return_to_the_leader_after_the_load(monkeypatch, offered):
     cluster = Cluster(monkeypatch, [WRITE])
     cluster.run(10)
-    assert NAMES == cluster.stages[0].watch.write_nodes
+    assert NAMES == cluster.stages[0].routing.write_nodes
     cluster.run(8, offered)
     assert {0} == set(cluster.places)
-    assert () == cluster.stages[0].watch.write_nodes
+    assert () == cluster.stages[0].routing.write_nodes
 
 
 def test_the_usual_readers_of_a_follower_do_not_keep_the_leader_busy(monkeypatch):
     cluster = Cluster(monkeypatch, [WRITE])
     for offered in [0] * 3 + [1_000] * 5 + [10] * 8:
         for _ in range(2_000):
-            cluster.stages[1].watch.count_read()
+            cluster.stages[1].routing.count_read()
         cluster.run(1, offered)
     assert {0} == set(cluster.places)
 
@@ -216,7 +216,7 @@ def test_a_lagging_follower_loses_its_readers_and_gets_none_for_a_while(monkeypa
 def test_a_distant_follower_and_a_follower_on_the_leaders_host_get_no_clients(monkeypatch, kind):
     cluster = Cluster(monkeypatch, [kind], hosts="aac")
     cluster.round_trip_s[2] = 0.02
-    cluster.stages[0].watch.connected_again(IDS[2])
+    cluster.stages[0].tracker.connected_again(IDS[2])
     assert 0 == cluster.run(10)[1]
 
 
@@ -233,11 +233,11 @@ def test_a_busy_read_replica_keeps_its_readers_and_gets_no_others(monkeypatch):
 
 def test_a_change_of_leader_takes_effect_before_the_next_check(monkeypatch):
     follower = Cluster(monkeypatch, [WRITE]).stages[1]
-    assert ("node1",) == follower.watch.routing.preferred(WRITE)
+    assert ("node1",) == follower.routing.view.preferred(WRITE)
     follower.raft.leader = None
-    assert () == follower.watch.routing.preferred(WRITE)
+    assert () == follower.routing.view.preferred(WRITE)
     follower.raft.leader = IDS[2]
-    assert ("node3",) == follower.watch.routing.preferred(WRITE)
+    assert ("node3",) == follower.routing.view.preferred(WRITE)
 
 
 def test_the_runnable_time_includes_the_wait_for_a_processor(tmp_path, monkeypatch):

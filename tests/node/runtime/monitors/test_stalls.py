@@ -12,7 +12,7 @@ import pytest
 
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
 from bitnexus.node.member import replica
-from bitnexus.node.runtime.monitors import disk_space, members_watch, stall_monitor
+from bitnexus.node.runtime.monitors import disk_space, member_monitor, stall_monitor
 from bitnexus.node.runtime.monitors.stall_monitor import STALL_CHECKS, Dependency, StallMonitor
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.parts import monitors
@@ -60,7 +60,7 @@ def test_transfer_skips_a_refused_member_and_pauses_between_attempts():
 def manual_checks(monkeypatch):
     """Only the test runs checks, so that no result depends on the speed of the machine."""
     monkeypatch.setattr(StallMonitor, "run", lambda _: asyncio.Event().wait())
-    monkeypatch.setattr(members_watch, "CHECK_INTERVAL_S", 0.1)
+    monkeypatch.setattr(member_monitor, "CHECK_INTERVAL_S", 0.1)
 
 
 def check(node, count=STALL_CHECKS + 1, *, only="index"):
