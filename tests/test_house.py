@@ -51,6 +51,7 @@ RULES: list[Callable[[Source], list[str]]] = [
     house_rules.silent_path_checks,
     house_rules.bare_suppressions,
     house_rules.spelled_alarm_codes,
+    house_rules.writes_to_node,
 ]
 
 
@@ -266,6 +267,12 @@ PLANTED = [
     ("tests/a.py", "def f():\n" + "    x = 1\n" * 60, None),
     ("node/api/routes.py", "x = file.exists()", "Path.exists hides errors"),
     ("node/api/routes.py", "x = exists(file)", None),
+    ("node/api/http/a.py", "self._node.access_digest = b''", "writes to the Node"),
+    ("node/api/http/a.py", "node.arriving += 1", "writes to the Node"),
+    ("node/api/http/a.py", "x, api.node.token_state.damage = 1, 2", "writes to the Node"),
+    ("node/api/http/a.py", "del node.token_state.chain.live[x]", "writes to the Node"),
+    ("node/process/run.py", "setattr(node, 'follows_copy', True)", "writes to the Node"),
+    ("node/api/http/a.py", "self._node = node\nseen[node.name] = node.failed", None),
 ]
 
 

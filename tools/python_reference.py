@@ -32,7 +32,7 @@ _COMMON: Final = 4
 _NAME: Final = re.compile(r"(?<![\w.'])[A-Z]\w+")
 """Matches a name in an annotation that can be a type alias."""
 _NODE_MEMBERS: Final = (
-    "access_digest account accounts administration alarms applied_index atomic batch block "
+    "account accounts administration alarms applied_index atomic batch block "
     "capture chain_format cluster_id commit_index config entries failed find_transfers "
     "follow_ups get_group get_transfer history incarnations increase lock_period open_account "
     "period_locks receipt_status record_transaction reverse status stop submit transfer "

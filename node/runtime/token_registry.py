@@ -7,8 +7,8 @@ code. The blocks that are applied later extend the fold before their requests ar
 import asyncio
 import math
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -63,11 +63,20 @@ class TokenState:
         """The monotonic time after which the last check of `is_behind` is outdated."""
         self.doubted: set[bytes] = set()
         """The tokens that unapplied blocks revoked at startup. It is cleared with the catch-up."""
-        self.listeners: list[Callable[[], None]] = []
+        self._listeners: list[Callable[[], None]] = []
+
+    @contextmanager
+    def subscribe(self, listener: Callable[[], None]) -> Iterator[None]:
+        """Call `listener` after each change, for the duration of the `with` block."""
+        self._listeners.append(listener)
+        try:
+            yield
+        finally:
+            self._listeners.remove(listener)
 
     def announce(self) -> None:
         """Call the listeners after a change."""
-        for listener in self.listeners:
+        for listener in self._listeners:
             listener()
 
     def check_pause(self) -> None:

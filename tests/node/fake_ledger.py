@@ -40,6 +40,7 @@ from bitnexus.node.protocol.outcomes import (
     Wait,
 )
 from bitnexus.node.runtime.monitors.routing import RoutingView
+from bitnexus.node.runtime.parts.servers import Servers
 from bitnexus.node.runtime.token_registry import TokenState
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 from bitnexus.storage.index.recent import Place
@@ -127,8 +128,7 @@ class FakeNode:
         self.obstacle = None
         self.commit_ahead = 0
         self.is_full = self.is_removed = False
-        self.arriving = self.decoding = 0
-        self.credentials_alarm = None
+        self.servers = Servers()
         self.token_state = TokenState()
         self.failed = None
         self.metrics = {"transactions_applied_total": 7, "queue": 3}

@@ -91,7 +91,7 @@ class Front:
         ).begin
         self.config = NodeConfig(data_dir=Path(), name="guard", http_port=0)
         self.is_full = self.is_removed = False
-        self.arriving = self.decoding = self.applied_index = 0
+        self.applied_index = 0
         self.applied_blocks = None
         self.cluster_id = self.members.leader.replica.raft.appends.cluster_id
         self.incarnations = (self.cluster_id,)

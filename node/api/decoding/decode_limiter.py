@@ -9,7 +9,6 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
 from bitnexus.node.protocol.batch_limits import MAX_BATCH_TRANSACTIONS
-from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.limits.fair_scheduling import FairSemaphore
 
 READING: Final = 2
@@ -26,28 +25,30 @@ class BodyDecodeLimiter:
     def __init__(self) -> None:
         self._reading = FairSemaphore(READING)
         self._each_bytes: float = FIRST_GUESS_BYTES
+        self.arriving = 0
+        self.decoding = 0
 
     @asynccontextmanager
-    async def to_read(self, node: Node, size_bytes: int, source: str = "") -> AsyncIterator[None]:
+    async def to_read(self, size_bytes: int, source: str = "") -> AsyncIterator[None]:
         """Wait for a decoding slot and hold it for the duration of the `async with` block.
 
-        The body is counted in `node.arriving` only while it waits. Otherwise a large body that is
-        slow to decode would make an idle node appear overloaded. It is counted in `node.decoding`
+        The body is counted in `arriving` only while it waits. Otherwise a large body that is
+        slow to decode would make an idle node appear overloaded. It is counted in `decoding`
         throughout, because the leader may wait for it to fill a block.
         """
         guess = int(size_bytes / self._each_bytes)
         guess = max(1, min(guess, MAX_BATCH_TRANSACTIONS))
-        node.decoding += guess
+        self.decoding += guess
         try:
             async with AsyncExitStack() as reading:
-                node.arriving += guess
+                self.arriving += guess
                 try:
                     await reading.enter_async_context(self._reading.take(source))
                 finally:
-                    node.arriving -= guess
+                    self.arriving -= guess
                 yield
         finally:
-            node.decoding -= guess
+            self.decoding -= guess
 
     def note_read(self, size_bytes: int, transactions: int) -> None:
         """Update the estimate of bytes per transaction from a decoded body."""

@@ -250,7 +250,7 @@ async def _read_list(
         detail = "applies to a single operation. In a list, give each operation an `id` or `key`"
         raise fault_error(ProblemKind.INVALID_REQUEST, "header.idempotency-key", detail)
     await refuse_slowly_while_full(api)
-    async with api.bodies.to_read(api.node, len(request.body), request.source):
+    async with api.bodies.to_read(len(request.body), request.source):
         read = await decode(request.body)
     api.bodies.note_read(len(request.body), len(read.members))
     if not read.is_dry_run and not all(member.has_id for member in read.members):

@@ -64,7 +64,7 @@ async def record_transactions(api: ApiContext, request: ApiRequest) -> Reply:
     node, timeout_s = api.node, request.query.integer("timeout_ms") / 1000
     key = read_key(request.headers)
     await refuse_slowly_while_full(api)
-    async with api.bodies.to_read(node, len(request.body), request.source):
+    async with api.bodies.to_read(len(request.body), request.source):
         await api.fair.take(request.source)  # Locating an error can take milliseconds.
         if key is None:
             submission = await read_submission(request.body, new_transaction_ids)

@@ -134,7 +134,7 @@ class Core:
             limits=QueueLimits(node.config.queue_transactions, node.config.queue_bytes),
             seeds=self.bootstrap.seeds,
             seeds_index=self.bootstrap.seeds_index,
-            decoding=lambda: node.decoding,
+            decoding=node.servers.decoding,
             reads=DiskReads(
                 row=self.queries.stored_transaction,
                 transactions=self.queries.stored_transactions,
@@ -153,7 +153,7 @@ class Core:
             on_repaired=lambda: self._stores.indexer.request(self.replica.applied_index),
             on_failure=self._node.fail,
             wall_us=self.clock.wall_us,
-            admission=Admission(wait_us=wait_us, arriving=lambda: self._node.arriving),
+            admission=Admission(wait_us=wait_us, arriving=self._node.servers.arriving),
         )
 
     def _check_stores(self, was_full: bool) -> Room:  # noqa: FBT001 - a callback

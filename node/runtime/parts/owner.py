@@ -3,10 +3,10 @@
 from collections.abc import Callable, Coroutine
 from typing import Protocol
 
-from bitnexus.consensus.alarms import Alarm
 from bitnexus.consensus.messages import MemberId
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.member.channel import Channel
+from bitnexus.node.runtime.parts.servers import Servers
 from bitnexus.node.runtime.token_registry import TokenState
 
 type Send = Callable[[MemberId, Channel, bytes], bool]
@@ -22,10 +22,7 @@ class Owner(Protocol):
     failed: BaseException | None
     is_running: bool
     token_state: TokenState
-    arriving: int
-    decoding: int
-    credentials_alarm: Alarm | None
-    access_digest: bytes
+    servers: Servers
     copies_in_bulk: bool
     follows_copy: bool
 

@@ -182,7 +182,7 @@ async def test_access_file_blocks_a_token_at_its_node(cluster):
     await cluster.catch_up()
     for server in cluster.servers.values():
         server._renew()
-    first, second, third = (node.access_digest for node in cluster.nodes.values())
+    first, second, third = (node.servers.access_digest for node in cluster.nodes.values())
     assert first == second != third  # the difference raises ACCESS
     assert [200, 401] == [await cluster.read(at, "blocked") for at in (1, 2)]
     assert ["blocked"] == [one.status for one in await cluster.tokens(2) if one.name == "blocked"]

@@ -67,11 +67,11 @@ async def test_a_batch_that_waits_to_be_decoded_is_refused_at_its_timeout(books)
     api, before = books.api, await books.node.account("ada-0")
     async with AsyncExitStack() as slots:
         for _ in range(READING):
-            await slots.enter_async_context(api.bodies.to_read(books.node, 1))
+            await slots.enter_async_context(api.bodies.to_read(1))
         response = await post(books, "transfers/batch?timeout_ms=1", {"transfers": [PAYMENT]})
     assert "not accepted" in problem_of(response, 429, "queue-full")["detail"]
     assert before.version == (await books.node.account("ada-0")).version
-    assert (0, 0) == (books.node.arriving, books.node.decoding)
+    assert (0, 0) == (api.bodies.arriving, api.bodies.decoding)
 
 
 async def test_a_queued_write_has_the_remaining_time_and_can_no_longer_be_refused(

@@ -5,6 +5,7 @@ import math
 import re
 import socket
 import uuid
+from contextlib import AsyncExitStack
 
 import msgspec
 import pytest
@@ -12,7 +13,7 @@ from structlog.testing import capture_logs
 
 from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.block import InvalidTransactionError, encode_transaction
-from bitnexus.node.api.decoding.decode_limiter import FIRST_GUESS_BYTES, BodyDecodeLimiter
+from bitnexus.node.api.decoding.decode_limiter import FIRST_GUESS_BYTES, READING
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys.identity import create_identity
 from bitnexus.node.member.loop_timer import IDLE_US
@@ -30,6 +31,7 @@ from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.files.folder_lock import DataFolderInUseError
 from bitnexus.storage.errors import BlockNotFoundError, StorageFailedError
 from tests.node.real_nodes import cluster_folders, started_nodes
+from tests.support.http_servers import http_api
 from tests.support.manual import text_of
 from tests.support.waiting import spin_until
 
@@ -99,10 +101,22 @@ async def test_member_without_a_majority_reports_an_unknown_outcome(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_the_replica_knows_how_much_is_being_decoded(node):
-    async with BodyDecodeLimiter().to_read(node, 600 * FIRST_GUESS_BYTES):
-        assert 600 == node._parts.core.replica._decoding()
-    assert 0 == node._parts.core.replica._decoding()
+async def test_the_node_counts_the_undecoded_bodies_of_a_server_until_it_stops(node):
+    core = node._parts.core
+
+    def counts():
+        return core.loop._driver.submissions._admission.arriving(), core.replica._decoding()
+
+    async with http_api(node) as server, AsyncExitStack() as slots:
+        to_read = server.service.api.bodies.to_read
+        for _ in range(READING):
+            await slots.enter_async_context(to_read(1))
+        waiting = asyncio.create_task(slots.enter_async_context(to_read(600 * FIRST_GUESS_BYTES)))
+        await asyncio.sleep(0)
+        assert (600, 600 + READING) == counts()
+        await server.stop()
+        assert (0, 0) == counts()
+        waiting.cancel()
 
 
 @pytest.mark.asyncio

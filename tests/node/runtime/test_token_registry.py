@@ -97,8 +97,8 @@ async def test_damaged_block_gives_503_until_the_repair(tmp_path, monkeypatch):
             assert [503, 503] == [await cluster.write(0, name) for name in ("old", "admin")]
             assert "cannot read its tokens" in cluster.nodes[0].unready_reason
         repaired = asyncio.Event()
-        cluster.nodes[0].token_state.listeners.append(repaired.set)
-        await asyncio.wait_for(repaired.wait(), WAIT_S)
+        with cluster.nodes[0].token_state.subscribe(repaired.set):
+            await asyncio.wait_for(repaired.wait(), WAIT_S)
         assert [401, 201] == [await cluster.write(0, name) for name in ("old", "kept")]
 
 

@@ -234,11 +234,11 @@ async def test_a_renewed_certificate_is_shown_without_a_restart(tmp_path):
         first = await certificate_of(server, CERTIFICATE)
         file.write_text("")
         server._renew()
-        assert "http.pem" in server._node.credentials_alarm.text
+        assert "http.pem" in server._node.servers.alarms[0].text
         assert first == await certificate_of(server, CERTIFICATE)
         shutil.copyfile(renewed, file)
         server._renew()
-        assert server._node.credentials_alarm is None
+        assert [] == server._node.servers.alarms
         assert first != await certificate_of(server, renewed)
 
 

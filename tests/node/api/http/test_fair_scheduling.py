@@ -283,29 +283,22 @@ async def test_disconnected_client_does_not_count_toward_the_iteration_limit():
     assert [0, 2, 3] == done
 
 
-class Node:
-    """Records the incoming transactions that the API announces."""
-
-    arriving = decoding = 0
-    credentials_alarm = None
-
-
-async def read(turns, node, size_bytes, gate):
+async def read(turns, size_bytes, gate):
     """Decode one body once the gate is open."""
-    async with turns.to_read(node, size_bytes):
+    async with turns.to_read(size_bytes):
         await gate.wait()
 
 
 async def announced(turns, sizes_bytes):
     """Return how many transactions are announced to the node while these bodies are queued."""
-    node, gate = Node(), asyncio.Event()
+    gate = asyncio.Event()
     sizes_bytes = [1] * READING + sizes_bytes
-    tasks = [asyncio.create_task(read(turns, node, size, gate)) for size in sizes_bytes]
+    tasks = [asyncio.create_task(read(turns, size, gate)) for size in sizes_bytes]
     await asyncio.sleep(0)
-    arriving = node.arriving
+    arriving = turns.arriving
     gate.set()
     await asyncio.gather(*tasks)
-    assert 0 == node.arriving == node.decoding
+    assert 0 == turns.arriving == turns.decoding
     return arriving
 
 
@@ -325,12 +318,12 @@ async def test_estimate_for_a_body_is_at_most_one_batch():
 
 
 async def test_queued_body_of_a_disconnected_client_is_withdrawn():
-    turns, node, gate = BodyDecodeLimiter(), Node(), asyncio.Event()
-    tasks = [asyncio.create_task(read(turns, node, 1, gate)) for _ in range(READING + 2)]
+    turns, gate = BodyDecodeLimiter(), asyncio.Event()
+    tasks = [asyncio.create_task(read(turns, 1, gate)) for _ in range(READING + 2)]
     await asyncio.sleep(0)
     tasks[READING].cancel()
     await asyncio.sleep(0)
-    assert (1, READING + 1) == (node.arriving, node.decoding)
+    assert (1, READING + 1) == (turns.arriving, turns.decoding)
     gate.set()
     await asyncio.gather(*tasks, return_exceptions=True)
-    assert 0 == node.arriving == node.decoding
+    assert 0 == turns.arriving == turns.decoding
