@@ -306,10 +306,7 @@ def _build(kind: str, new: Write, path: str) -> Requested:
     for field in _REMOVABLE.get(kind, ()):
         if getattr(new, field) is None:
             advice = "send a day" if field == "through" else "omit the field if it is not set"
-            detail = (
-                f'must not be null: {advice}. To remove the restriction, send "none". '
-                "The Python client and the command of 0.12.0 send null instead, so upgrade them"
-            )
+            detail = f'must not be null: {advice}. To remove the restriction, send "none"'
             raise fault_error(ProblemKind.INVALID_CONTENT, f"{path}.{field}", detail)
     try:
         draft = draft_of(kind, new)

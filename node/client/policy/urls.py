@@ -48,10 +48,6 @@ def origin_of(url: str) -> Origin:
     shown = quote_invalid_url(url)
     if not url.isprintable() or " " in url:
         raise ValueError(f"{shown} is not a URL: it has a space or a control character")
-    if url.startswith("tcp://"):
-        raise ValueError(
-            f"{shown}: nodes have no client port. Use an HTTP or HTTPS URL and a token"
-        )
     try:
         parts = urllib.parse.urlsplit(url)
         port = parts.port

@@ -377,8 +377,6 @@ def _booking(details: Details) -> dict[str, Any]:
     if not details:
         return {}
     if not Details.__optional_keys__.issuperset(details):
-        if "transaction_id" in details:
-            raise TypeError("the keyword argument 'transaction_id' was removed. Pass `id`")
         unknown = details.keys() - Details.__optional_keys__
         raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
     return {

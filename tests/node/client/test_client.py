@@ -128,16 +128,12 @@ async def test_an_empty_batch_sends_no_request(stage):
         ["http://x y"],
         ["http://x\r\ny: z"],
         ["http://[::1"],
+        ["http://127.0.0.1:1", "tcp://127.0.0.1:1"],
     ],
 )
 def test_bad_urls_are_refused_at_once(urls):
     with pytest.raises(UsageError, match="URL"):
         LedgerClient(urls)
-
-
-def test_a_tcp_url_gets_an_error_that_names_http():
-    with pytest.raises(UsageError, match="Use an HTTP or HTTPS URL and a token"):
-        LedgerClient(["http://127.0.0.1:1", "tcp://127.0.0.1:1?key=ab"])
 
 
 DAY = date(2023, 11, 14)

@@ -58,8 +58,3 @@ def test_all_paths_encode_sources_and_bounds_alike():
 def test_a_misspelled_argument_is_rejected():
     with pytest.raises(TypeError, match="unexpected keyword argument 'refrence'"):
         prepare(refrence="invoice-4")
-
-
-def test_transaction_id_names_its_replacement():
-    with pytest.raises(TypeError, match="Pass `id`"):
-        prepare(transaction_id="order-17")

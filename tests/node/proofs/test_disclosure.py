@@ -7,7 +7,7 @@ from random import Random
 import httpx
 import pytest
 
-from bitnexus import DeclinedError, UsageError, verify_payment
+from bitnexus import DeclinedError, verify_payment
 from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.accounts.results import decode_result
 from bitnexus.node.proofs.decisions import OUTCOMES
@@ -103,12 +103,6 @@ def test_decline_discloses_funds_only_on_request(ledger):
         assert set() == disclosed(ledger, decline)
     assert set() == disclosed(ledger, declined(ledger.capture, "unknown"))
     assert set() == disclosed(ledger, declined(ledger.reverse, "itself", id="itself"))
-
-
-@pytest.mark.parametrize("balance", [False, True])
-def test_removed_argument_names_its_replacement(ledger, balance):
-    with pytest.raises(UsageError, match="only with `account`"):
-        ledger.decision_proof("sale", balance=balance)
 
 
 def test_other_operations_disclose_no_account(ledger):
