@@ -84,7 +84,7 @@ function Holds({ account: { account: name, held, currency, read_index: index } }
   const [extraPages, setExtraPages] = useState(0);
   const found = useLiveQuery(`holds ${name} ${held} ${extraPages}`, index, () => readHolds(name, extraPages));
   const { data: page, isLoading } = found;
-  const reserved = (hold) => negate(sumOf((hold.remaining ?? hold.postings).filter(({ account }) => account === name).map(({ amount }) => amount)));
+  const reserved = (hold) => negate(sumOf(hold.remaining.filter(({ account }) => account === name).map(({ amount }) => amount)));
   const isComplete = () => isEqual(held, sumOf(page.transfers.map(reserved)));
   return html`
     <section aria-label="Open holds"><div class="heading"><h2>Open holds</h2></div>

@@ -32,11 +32,11 @@ export function TransferView({ subject: id, clusterState: { cluster }, access })
 function Transfer({ transfer, cluster, access, reload }) {
   const story = useStory(transfer, cluster?.applied_index);
   const marks = useMarks(transfer, access);
-  const isOpenHold = transfer.kind === "hold" && transfer.status === "held" && transfer.remaining?.length > 0;
+  const isOpenHold = transfer.kind === "hold" && transfer.status === "held" && transfer.remaining.length > 0;
   const amounts = isOpenHold ? totalsOf(transfer.remaining) : amountsOf(transfer);
   const kind = isOpenHold && JSON.stringify(amounts) !== JSON.stringify(amountsOf(transfer)) ? "Still on hold" : kindText(transfer.kind);
   // The page of a hold also offers the refund of its capture, unless there is a choice of captures.
-  const captures = transfer.kind === "hold" && story.data?.isWhole ? story.data.steps.filter((step) => step.kind === "capture" && step.remaining?.length > 0) : [];
+  const captures = transfer.kind === "hold" && story.data?.isWhole ? story.data.steps.filter((step) => step.kind === "capture" && step.remaining.length > 0) : [];
   const subjects = captures.length === 1 ? [transfer, ...captures] : [transfer];
   const actions = subjects.flatMap((subject) => transferActions(subject, access, cluster)).map((action, place) => ({ ...action, isMain: action.isMain && place === 0 }));
   const reloadAll = () => {
@@ -60,7 +60,7 @@ function Transfer({ transfer, cluster, access, reload }) {
 
 /** A note that explains the state of any transfer other than a plain payment. */
 function Outcome({ transfer }) {
-  const { kind, status, remaining = transfer.postings } = transfer;
+  const { kind, status, remaining } = transfer;
   const note = (tone, text) => html`<${Note} tone=${tone}>${text}<//>`;
   if (transfer.reason) return note("bad", html`<${Decline} decline=${transfer} />`);
   if (kind === "increase") {

@@ -1,7 +1,6 @@
 """`AccountReader`: reads accounts by name, alone or in a shared request."""
 
 from collections.abc import Awaitable, Iterable, Sequence
-from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -9,7 +8,7 @@ import msgspec
 from bitnexus.node.client.calls.arguments import LEDGER_PATH, path_segment, query_of
 from bitnexus.node.client.calls.coalescing import Coalescer
 from bitnexus.node.client.calls.session import Session
-from bitnexus.node.client.errors import NotFoundError, RejectedError, UsageError
+from bitnexus.node.client.errors import RejectedError, UsageError
 from bitnexus.node.client.policy.failover import Call
 from bitnexus.node.client.policy.messages import Request
 from bitnexus.node.client.policy.outcomes import decode_body
@@ -57,8 +56,9 @@ class AccountReader:
         while pending:
             part = pending.pop(0)
             text = msgspec.json.encode(part).decode()
+            wanted = {"names": text} | query | query_of(at_index=index)
             try:
-                page = await self.page_at({"names": text} | query, index, *part, None)
+                page = await self._session.get(ACCOUNTS, AccountPage, wanted, *part, None)
             except RejectedError as error:
                 if error.problem.status != _TOO_LARGE or len(part) == 1:
                     raise
@@ -68,26 +68,6 @@ class AccountReader:
                 found |= {account.account: account for account in page.accounts}
                 index = page.read_index
         return found
-
-    async def page_at(
-        self, query: dict[str, str], index: int | None, *subjects: str | None
-    ) -> AccountPage:
-        """Read a page of accounts as of block `index`, or else as of the newest block."""
-        get = self._session.get
-        try:
-            return await get(ACCOUNTS, AccountPage, query | query_of(at_index=index), *subjects)
-        except RejectedError as error:
-            if index is None or "query.at_index" not in str(error):
-                raise
-        # A node of 0.12.0 takes `at_index` only for a single account.
-        page = await get(ACCOUNTS, AccountPage, query | query_of(min_index=index), *subjects)
-        if page.read_index == index:
-            return page
-        accounts = []
-        for account in page.accounts:
-            with suppress(NotFoundError):
-                accounts.append(await self.account(account.account, query_of(at_index=index)))
-        return msgspec.structs.replace(page, accounts=accounts, read_index=index)
 
     async def _read_one(self, request: Request, call: Call) -> Account:
         return decode_body(await self._session.transport.exchange(request, call), Account)

@@ -10,7 +10,6 @@ from decimal import Decimal
 
 import pytest
 
-from bitnexus.node.api.handlers import account_reads
 from bitnexus.node.api.routes import ROUTES
 from tests.cluster.money.interfaces import fresh, open_accounts
 
@@ -86,20 +85,6 @@ def test_typescript(typescript, end, by, expected):
         call("statementProof", name, to)["closing_balance"],
     ]
     assert [expected] * len(balances) == list(map(Decimal, balances))
-
-
-def test_the_libraries_select_by_date_at_the_previous_release(python, typescript, monkeypatch):
-    name = subject(python.ledger)
-    monkeypatch.setattr(account_reads, "basis_for", lambda by, *_, default: by or default)
-    balances = [
-        python.call("account", name, at=DAY)["balance"],
-        python.call("entries", name, until=DAY)[0]["balance"],
-        python.call("trial_balance", prefix=name, at=DAY)["sums"][0]["balance"],
-        typescript.call("account", name, {"at": DAY})["balance"],
-        typescript.call("entries", name, {"to": DAY})[0]["balance"],
-        typescript.call("trialBalance", {"prefix": name, "at": DAY})["sums"][0]["balance"],
-    ]
-    assert [0] * len(balances) == list(map(Decimal, balances))
 
 
 @pytest.mark.parametrize(("end", "by", "expected"), CASES)

@@ -5,7 +5,6 @@ from decimal import Decimal
 import pytest
 
 from bitnexus.node.api.handlers import account_reads
-from bitnexus.node.api.messages.problems import ProblemKind, fault_error
 from tests.cluster.money.interfaces import fresh
 
 COUNT = 40
@@ -34,7 +33,7 @@ READS = {
 }
 
 
-def busy_books(ledger, monkeypatch, *, has_at_index=True):
+def busy_books(ledger, monkeypatch):
     """Open accounts, and pay from the first to the last before each read of a list."""
     prefix = fresh("wallets") + ":"
     names = [f"{prefix}{number:0190}" for number in range(COUNT)]
@@ -45,9 +44,6 @@ def busy_books(ledger, monkeypatch, *, has_at_index=True):
 
     async def pay_first(api, request, pinned=None):
         if "account" not in request.path:
-            if pinned is not None and not has_at_index:
-                detail = "is not a parameter of this endpoint"
-                raise fault_error(ProblemKind.INVALID_REQUEST, "query.at_index", detail)
             requests.append(await api.node.transfer(names[0], names[-1], "1", "EUR"))
         return await pass_barrier(api, request, pinned)
 
@@ -55,28 +51,16 @@ def busy_books(ledger, monkeypatch, *, has_at_index=True):
     return prefix, names, requests
 
 
-def check(read, via, prefix, names, requests):
+@pytest.mark.parametrize(
+    ("via", "read"), [(read.split()[0], read) for read in READS], indirect=["via"]
+)
+def test_all_parts_have_the_first_block(via, read, monkeypatch):
+    prefix, names, requests = busy_books(via.ledger, monkeypatch)
     accounts = list(READS[read](via, prefix, names))
     assert len(requests) > 1
     assert names == [account["account"] for account in accounts]
     assert 0 == sum(Decimal(account["balance"]) for account in accounts)
     assert 1 == len({account["read_index"] for account in accounts})
-
-
-@pytest.mark.parametrize(
-    ("via", "read"), [(read.split()[0], read) for read in READS], indirect=["via"]
-)
-def test_all_parts_have_the_first_block(via, read, monkeypatch):
-    check(read, via, *busy_books(via.ledger, monkeypatch))
-
-
-@pytest.mark.parametrize(
-    ("via", "read"),
-    [(read.split()[0], read) for read in READS if "trial_balance" not in read],
-    indirect=["via"],
-)
-def test_a_node_of_the_previous_release_also_yields_one_block(via, read, monkeypatch):
-    check(read, via, *busy_books(via.ledger, monkeypatch, has_at_index=False))
 
 
 def test_a_short_list_takes_one_request(python, monkeypatch):

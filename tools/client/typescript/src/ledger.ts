@@ -1,6 +1,6 @@
 // `Ledger`: builds each request, checks that the response belongs to it, and reports a true outcome.
 import { checked, pathSegment, splitNames } from "./arguments.js";
-import { BatchError, ConflictError, DeclinedError, InvalidContentError, NotFoundError, RejectedError, UnknownOutcomeError } from "./errors.js";
+import { BatchError, ConflictError, DeclinedError, InvalidContentError, RejectedError, UnknownOutcomeError } from "./errors.js";
 import { followEvents, type LedgerEvent } from "./events.js";
 import type { Call } from "./failover.js";
 import type * as api from "./generated.js";
@@ -130,7 +130,7 @@ export class Ledger {
 
   /** Returns an account with its balance, now or at an earlier time. A day is a booking date. Throws NotFoundError. */
   async account(name: string, query: api.AccountQuery = {}, options?: CallOptions): Promise<api.Account> {
-    return this.#get(`accounts/${pathSegment(name)}`, "AccountQuery", withBasis(query, "AccountQuery"), options, (result: api.Account) => isAccount(result, name));
+    return this.#get(`accounts/${pathSegment(name)}`, "AccountQuery", query, options, (result: api.Account) => isAccount(result, name));
   }
 
   /** Returns accounts by name, in the given order and as of one block. Missing and forbidden accounts are omitted. */
@@ -142,8 +142,7 @@ export class Ledger {
       const [part] = pending.splice(0, 1);
       const read = matching((page: api.AccountPage) => page.accounts?.every(({ account }) => part.includes(account)));
       try {
-        const send = (at: api.AccountsQuery) => this.#nodes.send({ path: `${BASE}accounts`, query: { ...at, names: JSON.stringify(part) }, read }, this.#begin(options));
-        const page = await this.#accountsAt(freshness, send, options);
+        const page = await this.#nodes.send({ path: `${BASE}accounts`, query: { ...freshness, names: JSON.stringify(part) }, read }, this.#begin(options));
         for (const account of page.accounts) found.set(account.account, account);
         freshness.at_index = page.read_index;
       } catch (error) {
@@ -168,8 +167,7 @@ export class Ledger {
 
   /** Yields the accounts that match the filters, sorted by name and as of one block. */
   async *accounts(query: api.AccountsQuery = {}, options?: CallOptions): AsyncGenerator<api.Account, void> {
-    const send = (at: api.AccountsQuery) => this.accountsPage(at, options);
-    const read = (next: api.AccountsQuery) => (next === query ? send(next) : this.#accountsAt({ ...next, at_index: next.min_index }, send, options));
+    const read = (next: api.AccountsQuery) => this.accountsPage(next === query ? next : { ...next, at_index: next.min_index }, options);
     for await (const page of pages(query, read)) yield* page.accounts;
   }
 
@@ -179,7 +177,7 @@ export class Ledger {
 
   /** Yields an account's entries, each with the resulting balance, newest first. */
   async *entries(account: string, query: api.EntriesQuery = {}, options?: CallOptions): AsyncGenerator<api.Entry, void> {
-    for await (const page of pages(withBasis(query, "EntriesQuery"), (next) => this.entriesPage(account, next, options))) yield* page.entries;
+    for await (const page of pages(query, (next) => this.entriesPage(account, next, options))) yield* page.entries;
   }
 
   async entriesPage(account: string, query: api.EntriesQuery = {}, options?: CallOptions): Promise<api.EntryPage> {
@@ -199,7 +197,7 @@ export class Ledger {
   /** Returns the accounts of all pages as of one block, and the exact sums of their balances per currency. */
   async trialBalance(query: api.TrialBalanceQuery = {}, options?: CallOptions): Promise<api.TrialBalance> {
     const all: api.TrialBalance[] = [];
-    const first = { limit: LARGEST_PAGE, ...withBasis(query, "TrialBalanceQuery") };
+    const first = { limit: LARGEST_PAGE, ...checked(query, "TrialBalanceQuery", "query") };
     for await (const page of pages(first, (next) => this.trialBalancePage(next, options))) all.push(page);
     return { ...all[0], accounts: all.flatMap((page) => page.accounts), sums: sumByCurrency(all.flatMap((page) => page.sums)), next: null };
   }
@@ -282,28 +280,6 @@ export class Ledger {
   /** Fetches and verifies the proof of all entries in a period. */
   async statementProof(account: string, request: proofs.StatementProofRequest = {}, options?: CallOptions): Promise<proofs.ProvedStatement> {
     return proveAccount(this.#nodes, this.#begin(options), account, { ...checked(request, "StatementProofRequest", "request"), balance_only: false });
-  }
-
-  /** Reads a page of accounts as of `query.at_index`. A node of 0.12.0 takes that parameter only for a single account. */
-  async #accountsAt(query: api.AccountsQuery, send: (query: api.AccountsQuery) => Promise<api.AccountPage>, options?: CallOptions): Promise<api.AccountPage> {
-    const { at_index, ...rest } = query;
-    if (at_index === undefined) return send(query);
-    try {
-      return await send(query);
-    } catch (error) {
-      if (!(error instanceof RejectedError && error.message.includes("query.at_index"))) throw error;
-    }
-    const page = await send({ ...rest, min_index: at_index });
-    if (page.read_index === at_index) return page;
-    const accounts: api.Account[] = [];
-    for (const { account } of page.accounts) {
-      try {
-        accounts.push(await this.account(account, { at_index }, options));
-      } catch (error) {
-        if (!(error instanceof NotFoundError)) throw error;
-      }
-    }
-    return { ...page, accounts, read_index: at_index };
   }
 
   #begin(options: CallOptions = {}): Call {
@@ -392,14 +368,6 @@ function listRequest<T>(
     return convert(results);
   };
   return { method: "POST", path: `${BASE}operations`, body: JSON.stringify(body), uuids, read };
-}
-
-/** Returns a checked query that selects its days by booking date at a node of any release. A cursor keeps its own selection. */
-function withBasis<Query extends { at?: string; from?: string; to?: string; by?: string; after?: string }>(query: Query, shape: string): Query {
-  const copy = checked(query, shape, "query");
-  const ends = [copy.at, copy.from, copy.to].filter((end) => end !== undefined);
-  const isDated = copy.after === undefined && ends.length > 0 && !ends.some((end) => end.includes(":"));
-  return isDated ? { by: "date", ...copy } : copy;
 }
 
 /** Yields all pages of a list. No page is older than the previous page, at any node. */

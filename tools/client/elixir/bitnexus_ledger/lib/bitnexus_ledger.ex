@@ -11,7 +11,7 @@ defmodule BitNexusLedger do
   overrides the application's configuration.
   """
 
-  alias BitNexusLedger.{Call, Error, Events, Page, Request, Webhook}
+  alias BitNexusLedger.{Call, Error, Events, Request, Webhook}
 
   @typedoc "A map, a struct or a keyword list. An amount is a string or a `Decimal`."
   @type fields :: map() | keyword()
@@ -101,7 +101,7 @@ defmodule BitNexusLedger do
         nil
 
       request ->
-        case Error.unwrap!(Page.read(request, options)) do
+        case Error.unwrap!(Call.run(request, options)) do
           %{"next" => nil} = page -> {page, :done}
           %{"next" => _} = page -> {page, Request.next_page(request, page)}
           _other -> raise Error, type: :rejected, message: "#{request.path} returned no page"
