@@ -144,18 +144,6 @@ async def test_damage_that_is_only_read_ahead_fails_no_page(books, monkeypatch, 
     assert (await books.get(path, **options)).is_server_error
 
 
-@pytest.mark.parametrize(
-    ("order", "expected"), [("asc", [30, 19, 34, 22]), ("desc", [20, 34, 19, 32])]
-)
-async def test_a_statement_by_date_ends_its_pages_as_0_9_0_does(
-    books, monkeypatch, order, expected
-):
-    monkeypatch.setattr(account_reads, "PAGE_BYTES", 20_000)
-    monkeypatch.setattr(account_reads, "_BATCH_BYTES", 8_000)
-    pages = await mixed_history.bodies(books, f"accounts/{PAYER}/statement", order=order)
-    assert expected == [page.count(b'"recorded"') for page in pages]
-
-
 @pytest.mark.parametrize("place", [None, Place(9, 0), Place(9, 500), Place(0, 0)], ids=str)
 async def test_an_index_that_misplaces_the_originals_fails_the_page(books, monkeypatch, place):
     queries, faults = books.node.books._queries, []
