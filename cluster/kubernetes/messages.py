@@ -58,7 +58,7 @@ class Trust(Struct, frozen=True, tag=True):
 
 
 class GetHold(Struct, frozen=True, tag=True):
-    """Requests the claim's hold, and records it on the volume. Version 0.8 rejects it."""
+    """Requests the claim's hold, and records it on the volume."""
 
 
 type Request = Describe | MakeGenesis | Join | Trust | GetHold

@@ -4,8 +4,7 @@ The chain accepts any lock, and the node that authorizes a request can be behind
 therefore omits a marked lock if it would reopen a day at its place in the block.
 
 The mark is a prefix of the author, so every queued, forwarded or resent copy of the request has it.
-An older leader drops a forward with such an author, whereas it would ignore a new field and seal
-the lock unchecked. A marked request must be an ordered batch, which has a forward of its own.
+A marked request must be an ordered batch, which has a forward of its own.
 """
 
 from typing import Final

@@ -282,7 +282,7 @@ async def read_trial_balance(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a page of balances and their sums, at the block of the first page."""
     cursor = match_cursor(request, _NAME_CURSOR)
     is_implied = request.query.optional_choice("by") is None
-    # The cursor marks an implied selection by date, because a day was a recording time in 0.12.0.
+    # A cursor keeps its selection. Nodes of 0.13.0 select by time if the cursor lacks the mark.
     by_date = bool(cursor[1]) if cursor and is_implied else is_by_date(request.query, "at")
     index, day = await _pin(api, request, int(cursor[2]) if cursor else None, by_date=by_date)
     afters = [text.partition(".")[2] for text in request.query.readings("after")]

@@ -38,7 +38,7 @@ def shared_settings(config: NodeConfig) -> Settings:
     settings: Settings = {}
     for key in (*INHERITED, *COMPARED):
         value = getattr(config, key)
-        if isinstance(value, bool):  # version 0.12.0 drops a whole report that has a boolean
+        if isinstance(value, bool):  # version 0.13.0 drops a whole report that has a boolean
             value = str(value).lower()
         settings[key] = sorted(value) if isinstance(value, tuple) else value
     if config.backup_repository is not None:

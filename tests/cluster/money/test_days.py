@@ -100,7 +100,7 @@ def test_commands(command, end, by, expected):
     assert [expected] * len(balances) == list(map(Decimal, balances))
 
 
-@pytest.mark.parametrize("first", [{}, {"by": "time"}], ids=["by date", "saved with 0.12.0"])
+@pytest.mark.parametrize("first", [{}, {"by": "time"}], ids=["by date", "by time"])
 def test_a_cursor_keeps_the_selection_of_its_first_page(http, first):
     name = subject(http.ledger)
     prefix = name.removesuffix("own")

@@ -8,8 +8,6 @@ import pytest
 from bitnexus.consensus.accounts.groups import link
 from bitnexus.consensus.accounts.operations import LockPeriod
 from bitnexus.consensus.accounts.results import decisions_in
-from bitnexus.consensus.decisions import AUTHOR
-from bitnexus.node.member import forward_checks
 from bitnexus.node.member.lock_guard import GUARD_MARK
 from bitnexus.node.protocol.input.operations import lock_operation
 from bitnexus.node.protocol.outcomes import RefusalReason
@@ -79,17 +77,6 @@ def test_a_group_with_an_overtaken_lock_records_nothing(bank):
     bank.run_for(200_000)
     assert {(0, 0)} == bank.balances("ada")
     assert 0 == len(bank.leader._intake.mempool)
-
-
-def test_a_leader_without_the_guard_drops_only_the_guarded_request(bank, monkeypatch):
-    switch(bank)
-    monkeypatch.setattr(forward_checks, "is_valid_author", AUTHOR.fullmatch)  # as in 0.11.0
-    follower = bank.followers()[0]
-    send(follower, CLOSER, lock(10), is_ordered=True)
-    paid, _ = send(follower, "ann", pay("bank", "ada", "1"))
-    bank.run_for(200_000)
-    assert [] == locks(bank)
-    assert ["ok"] == verdicts(paid)
 
 
 @pytest.mark.parametrize(
