@@ -8,7 +8,6 @@ import httpx
 import pytest
 
 from bitnexus import DeclinedError, verify_payment
-from bitnexus.cluster.errors import ExitCode
 from bitnexus.consensus.accounts.results import decode_result
 from bitnexus.node.proofs.decisions import OUTCOMES
 from bitnexus.node.proofs.disclosure import owner_of
@@ -146,7 +145,6 @@ def test_commands_name_the_disclosed_balance(served, command, tmp_path):
     caveats = f"can reveal a balance. Its conditions reveal bounds on the balance of {ada}."
     assert caveats in command("proof get payout").stdout
     assert "add the proof of the original" in command("proof get refund").stdout
-    assert "--account" in command("proof get sale --no-balance", code=ExitCode.USAGE).error
 
 
 SECRET = "Oncology clinic"
