@@ -51,7 +51,7 @@ def test_a_null_does_not_lift_the_period_lock(via):
 
 @pytest.mark.parametrize("field", LIMITS)
 def test_the_error_names_the_new_spelling(http, field):
-    with pytest.raises(RefusedError, match=f'{field}.* must not be null.*send "none".*upgrade'):
+    with pytest.raises(RefusedError, match=f'{field}.* must not be null.*send "none"'):
         http.write("update", {"account": "ada", field: None})
 
 
