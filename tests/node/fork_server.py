@@ -97,6 +97,7 @@ def fork_and_wait(stdin, stdout, stderr, status):
 
 if __name__ == "__main__":
     import_module(MODULE)
+    import_module("numpy")
     del sys.modules[MODULE]  # it runs again as `__main__`
     gc.freeze()
     directory, *sys.argv[1:] = serve()

@@ -2,11 +2,10 @@
 
 import re
 
-import httpx
-
 from bitnexus import LedgerClient
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster, node_command
+from tests.support.http_servers import http_client
 from tests.support.node_process import PYTHON
 from tests.support.waiting import TIMEOUT_S
 
@@ -25,7 +24,7 @@ def local_cluster(data_dir, *, nodes=3, node1=None, report=print, **options):
 
 
 async def metric(url, name):
-    async with httpx.AsyncClient(trust_env=False, timeout=TIMEOUT_S) as http:
+    async with http_client(timeout=TIMEOUT_S) as http:
         text = (await http.get(f"{url}/metrics")).text
     return float(re.search(rf"(?m)^bitnexus_{name}(?:{{.*}})? (\S+)", text)[1])
 

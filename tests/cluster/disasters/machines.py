@@ -85,10 +85,10 @@ class Machine(NodeProcess):
         headers = {"authorization": f"Bearer {token}"}
         if pin := self.site.env.get("BITNEXUS_INCARNATION"):
             headers["bitnexus-incarnation"] = pin
-        trust = ssl.create_default_context(cafile=desk / "ca.crt")
-        options = {"headers": headers, "verify": trust, "trust_env": False, "timeout": DEADLINE_S}
+        client = self.site.client((desk / "ca.crt").read_text())
         with suppress(httpx.TransportError):
-            return httpx.request("POST" if body else "GET", self.url + path, json=body, **options)
+            method = "POST" if body else "GET"
+            return client.request(method, self.url + path, json=body, headers=headers)
 
     def alarm(self, code):
         """Return the node's alarm with that code, or None."""
@@ -116,6 +116,7 @@ class Site:
         self.needs_recovery_key = self.is_repository_new = False
         self.resources = ExitStack()
         self._ports, self._copies = [], 0
+        self._clients = {}
         self.env = {k: v for k, v in os.environ.items() if not k.startswith(("BITNEXUS_", "AWS_"))}
         self.env["PATH"] = f"{Path(sys.executable).parent}:{self.env['PATH']}"
         if python_path is not None:
@@ -130,6 +131,14 @@ class Site:
             if sys.exception():  # the generator also runs without pytest's capturing
                 machine.close()
         self.resources.close()
+
+    def client(self, authority):
+        """Return a client that trusts a CA. A new client costs several times more than a request."""
+        if authority not in self._clients:
+            trust = ssl.create_default_context(cadata=authority)
+            client = httpx.Client(verify=trust, trust_env=False, timeout=DEADLINE_S)
+            self._clients[authority] = self.resources.enter_context(client)
+        return self._clients[authority]
 
     def machine(self, address):
         if address not in self.machines:

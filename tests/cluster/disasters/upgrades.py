@@ -53,7 +53,7 @@ class Tills:
                 voter = self._voters[attempt % len(self._voters)]
                 if self._ledger.pay(voter, name, token=self._tokens[number]) or done.wait(0.1):
                     break
-            if done.wait(0.1):
+            if done.wait(0.25):
                 return
 
 
