@@ -133,7 +133,7 @@ class Site:
         self.resources.close()
 
     def client(self, authority):
-        """Return a client that trusts a CA. A new client costs several times more than a request."""
+        """Return a client that trusts a CA. A new client costs more than its request."""
         if authority not in self._clients:
             trust = ssl.create_default_context(cadata=authority)
             client = httpx.Client(verify=trust, trust_env=False, timeout=DEADLINE_S)
