@@ -35,6 +35,10 @@ SUITES: Final = {
     "tests/cluster/bench": BACKGROUND,
     "tests/cluster/offline": BACKGROUND,
     "tests/cluster/cli": BACKGROUND,
+    "tests/cluster/bookkeeping": BACKGROUND,
+    "tests/cluster/checker": BACKGROUND,
+    "tests/node/member": BACKGROUND,
+    "tests/node/protocol": BACKGROUND,
     "tests/consensus": COVERED,
     "tests/node/member/test_replica_accounts.py": COVERED,  # needs whole replicas
     "tests/browser": BROWSER,
@@ -107,4 +111,10 @@ def suite_of(file: str) -> str:
 
 def selection(suite: str) -> tuple[str, ...]:
     """Return the arguments with which pytest runs a suite, and collects few other tests."""
-    return ("-m", suite, *(path for path, marker in SUITES.items() if marker == suite))
+    own = [path for path, marker in SUITES.items() if marker == suite]
+    ignored = [
+        f"--ignore={path}"
+        for path in SUITES
+        if not any(PurePosixPath(kept).is_relative_to(path) for kept in own)
+    ]
+    return ("-m", suite, *own, *ignored)

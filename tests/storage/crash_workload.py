@@ -18,6 +18,7 @@ import shutil
 import signal
 import sys
 from dataclasses import dataclass
+from importlib import import_module
 from pathlib import Path
 
 import lmdb
@@ -272,6 +273,7 @@ def main():
     if len(sys.argv) > 1:
         run_workload(Path(sys.argv[1]), NEVER)
         return
+    import_module("numpy")  # each child would import it again
     for line in sys.stdin:
         number, folder = line.rstrip("\n").split(" ", 1)
         child = os.fork()

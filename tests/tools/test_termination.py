@@ -31,8 +31,8 @@ import sys
 from tools import check, termination
 
 termination.GRACE_S = float(sys.argv.pop())
-check.FOREGROUND = ("suite", sys.argv.pop())
-check.BACKGROUND = (check.FOREGROUND,) * 2
+check.FOREGROUND = (("suite", sys.argv.pop()),)
+check.BACKGROUND = check.FOREGROUND * 2
 check.main()
 """
 

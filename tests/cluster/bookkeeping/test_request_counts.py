@@ -26,7 +26,7 @@ _NUMBERS = itertools.count()
 @pytest.fixture(scope="module")
 def served(tmp_path_factory):
     with LoopThread() as thread:
-        books = thread.enter(served_books(tmp_path_factory.mktemp("books")))
+        books = thread.enter(served_books(tmp_path_factory.mktemp("books"), size=1))
         served = Served(books)
         served.books = books
         yield served
