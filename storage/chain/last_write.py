@@ -62,16 +62,13 @@ def check_pages(path: Path, *, everything: bool) -> None:
         verify_pages(path)
 
 
-def find_unfinished_write(path: Path, opened_transaction: int) -> UnfinishedWrite | None:
+def find_unfinished_write(path: Path) -> UnfinishedWrite | None:
     """Return the write after the last commit if it is complete and changes the durable state.
 
-    `opened_transaction` is the last commit according to LMDB, which takes it from the lock file
-    while another process has the store open. Raises DamagedStoreError or StorageFailedError.
+    Raises DamagedStoreError or StorageFailedError.
     """
     pages = PageFile(path)
     newest = pages.newest_meta()
-    if opened_transaction != newest.transaction:
-        raise DamagedStoreError(path, f"the meta page of write {opened_transaction} is missing")
     last = _marker_at(pages, newest.root)
     following = newest.transaction + 1
     is_torn = False

@@ -7,6 +7,7 @@ import pytest
 
 from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.store import ChainStore
+from bitnexus.storage.lmdb.pages import PageFile
 from tests.storage.builders import RESERVE_BYTES, Author
 
 MIB = 1 << 20
@@ -123,3 +124,14 @@ def damage_page(path, page, offsets):
     for offset in offsets:
         raw[page * 4096 + offset] ^= 0x10
     file.write_bytes(raw)
+
+
+def set_lock_id(path, change):
+    """Change the id of the last write in an open store's lock file.
+
+    Closing that file also releases this process's locks on it.
+    """
+    last = PageFile(path).newest_meta().transaction
+    with (path / "lock.mdb").open("r+b") as file:
+        file.seek(file.read(64).index(last.to_bytes(8, "little"), 8))
+        file.write(change(last).to_bytes(8, "little"))

@@ -64,7 +64,7 @@ def test_a_reader_that_keeps_the_lock_file_hides_no_write(stored, path):
     with start_python(READER, path) as reader:
         reader.stdout.readline()
         without_meta_page(path, vote)
-        with pytest.raises(DamagedStoreError, match="meta page of write"):
+        with pytest.raises(DamagedStoreError, match="id of the last write"):
             open_store(path)
     assert Salvage(path, stored[0]).marker.hard_state == VOTE
 
