@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from bitnexus.consensus.block import FORMAT_VERSION, Block
+from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.contract import StoredHeader
 from bitnexus.storage.chain.rows import LAYOUT, NODE, NUMBER, StoredParts, verified_header
 from bitnexus.storage.chain.write_marker import WriteMarker, newest_write_marker
@@ -89,6 +90,24 @@ def find_unfinished_write(path: Path) -> UnfinishedWrite | None:
     if is_torn and following in map(pages.stray_transaction, unused_pages(pages, newest)):
         raise DamagedStoreError(path, f"the meta page of write {following} is at a wrong place")
     return None
+
+
+def is_rolled_back(path: Path, last_commit: int, hard_state: HardState, last_hash: bytes) -> bool:
+    """Return True if a start would find another state than the last commit saved, and no damage.
+
+    Raises FormatVersionError or StorageFailedError.
+    """
+    pages = PageFile(path)
+    try:
+        newest = pages.newest_meta()
+        if newest.transaction < last_commit - 1:  # a single fault changes only one meta page
+            return True
+        check_pages(path, everything=False)
+        unfinished = find_unfinished_write(path)
+    except DamagedStoreError:
+        return False
+    marker = _marker_at(pages, newest.root) if unfinished is None else unfinished.marker
+    return marker is None or (marker.hard_state, marker.last_hash) != (hard_state, last_hash)
 
 
 def _refuse_newer(pages: PageFile, meta: Meta) -> None:

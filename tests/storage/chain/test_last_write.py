@@ -1,5 +1,6 @@
 """A store opens with its last write, also if that write lacks its meta page."""
 
+import shutil
 from contextlib import closing
 
 import pytest
@@ -8,7 +9,7 @@ from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.last_write import check_pages
 from bitnexus.storage.chain.salvage import Salvage
 from bitnexus.storage.chain.store import ChainStore
-from bitnexus.storage.errors import DamagedStoreError
+from bitnexus.storage.errors import DamagedStoreError, StoreReplacedError
 from bitnexus.storage.lmdb import environment
 from tests.storage.builders import start_python
 from tests.storage.chain_folder import MIB, append, open_store
@@ -96,3 +97,42 @@ def test_a_damaged_version_under_both_meta_pages_is_not_a_newer_release(stored, 
     file.write_bytes(file.read_bytes().replace(b"chain/1", b"chain/5"))
     with pytest.raises(DamagedStoreError, match="format version does not match"):
         check_pages(path, everything=False)
+
+
+def test_a_lost_meta_page_of_an_open_store_is_damage(stored, path, opened):
+    store = opened(path)
+    append(store)
+    metas = (path / "data.mdb").read_bytes()[:META_BYTES]
+    vote(store)
+    write_at(path, 0, metas)
+    store.check_file()
+    with pytest.raises(DamagedStoreError, match="meta page has changed"):
+        append(store)
+    assert Salvage(path, stored[0]).marker.hard_state == VOTE
+
+
+@pytest.mark.parametrize(("saves", "copied_bytes"), [(1, None), (2, None), (5, META_BYTES)])
+def test_an_older_copy_over_an_open_store_is_a_rollback(
+    stored, path, author, opened, saves, copied_bytes
+):
+    """The last case is a copy that is still in progress."""
+    store = opened(path)
+    for _ in range(4):  # the next saves then reuse pages
+        append(store)
+    older = (path / "data.mdb").read_bytes()
+    for block in author.blocks(saves, term=2):
+        append(store, block)
+    write_at(path, 0, older[:copied_bytes])
+    for use in (store.check_file, lambda: append(store)):
+        with pytest.raises(StoreReplacedError, match="overwritten with an older copy"):
+            use()
+
+
+def test_a_longer_copy_over_an_open_store_is_a_replacement(stored, path, author, opened):
+    other = shutil.copytree(path, path.with_name("other"))
+    with closing(open_store(other)) as store:
+        append(store, *author.blocks(1, term=2))
+    store = opened(path)
+    write_at(path, 0, (other / "data.mdb").read_bytes())
+    with pytest.raises(StoreReplacedError):
+        vote(store)

@@ -5,6 +5,7 @@ import pytest
 from bitnexus.node.protocol.outcomes import LedgerError, NodeFailedError
 from bitnexus.node.recovery.startup_repair.at_start import prepare_restart
 from bitnexus.node.runtime.node import Node
+from bitnexus.storage.lmdb.pages import PageFile
 from tests.node.probes import alarm_codes, record
 from tests.node.real_nodes import cluster_folders
 from tests.storage.chain_folder import set_lock_id
@@ -29,3 +30,15 @@ async def test_a_damaged_lock_file_is_reset_without_a_rebuild(tmp_path):
     (config,) = cluster_folders(tmp_path, 1)
     await expect_repair(config, lambda: set_lock_id(config.chain_dir, lambda last: last - 2))
     assert not (config.data_dir / "chain.damaged").exists()
+
+
+async def test_a_zeroed_meta_sector_is_repaired_as_on_a_stopped_node(tmp_path):
+    (config,) = cluster_folders(tmp_path, 1)
+
+    def zero_sector():
+        pages = PageFile(config.chain_dir)
+        with (config.chain_dir / "data.mdb").open("r+b") as file:
+            file.seek(pages.newest_meta().transaction % 2 * pages.page_bytes)
+            file.write(bytes(512))
+
+    await expect_repair(config, zero_sector)
