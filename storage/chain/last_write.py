@@ -7,7 +7,7 @@ that, because each meta page must lead to a newer marker than the previous meta 
 If the disk has lost the write of the last meta page, the file looks exactly as after a crash just
 before that write. `find_unfinished_write` covers both cases: the store repeats a write whose other
 pages are complete. After a crash that is harmless, because a slightly later crash would have kept
-the write too.
+the write too. A read-only store repeats the write in memory, so every reader finds the same end.
 """
 
 from pathlib import Path

@@ -24,6 +24,12 @@ chain = ChainStore.open(pathlib.Path(sys.argv[1]), readonly=True)
 print(flush=True)
 sys.stdin.read()
 """
+TRUNCATER = """
+import pathlib, sys
+from bitnexus.storage.chain.store import ChainStore
+chain = ChainStore.open(pathlib.Path(sys.argv[1]))
+chain.save(hard_state=None, truncate_from=7, blocks=[])
+"""
 
 
 def write_at(path, offset, data):
@@ -58,6 +64,50 @@ def test_a_write_is_repeated_on_a_full_disk(stored, path, author, monkeypatch):
 def test_a_new_owner_is_repeated(stored, path, opened):
     without_meta_page(path, lambda store: store.set_owner(b"o" * 32))
     assert opened(path).owner == b"o" * 32
+
+
+def everything_in(store):
+    size = store.last_index + 1
+    return {
+        "hard state": store.hard_state,
+        "owner": (store.owner, store.is_restored),
+        "blocks": store.blocks(0, max_blocks=99, max_bytes=MIB),
+        "terms": store.term_starts(),
+        "tips": [store.tip(index) for index in range(size)],
+        "proofs": [store.history_inclusion(index, size) for index in range(size)],
+    }
+
+
+@pytest.mark.parametrize("kind", ["vote", "append", "replace", "truncate", "claim"])
+def test_a_reader_sees_the_write_that_the_next_open_repeats(stored, path, author, kind):
+    saved = {}
+
+    def write(store):
+        if kind == "claim":
+            store.set_owner(b"o" * 32)
+        else:
+            truncate_from = 6 if kind in {"replace", "truncate"} else None
+            author.back_to(store.tip(5 if truncate_from else 7))
+            blocks = author.blocks(4, term=3) if kind in {"append", "replace"} else []
+            store.save(hard_state=VOTE, truncate_from=truncate_from, blocks=blocks)
+        saved.update(everything_in(store))
+
+    without_meta_page(path, write)
+    content = (path / "data.mdb").read_bytes()
+    with closing(open_store(path, readonly=True)) as store:
+        assert everything_in(store) == saved
+    assert (path / "data.mdb").read_bytes() == content
+    with closing(open_store(path)) as store:
+        assert everything_in(store) == saved
+
+
+def test_a_reader_of_an_unfinished_write_follows_the_next_writer(stored, path, author):
+    without_meta_page(path, lambda store: append(store, *author.blocks(2, term=2)))
+    with closing(open_store(path, readonly=True)) as store:
+        assert store.last_index == 9
+        with start_python(TRUNCATER, path) as writer:
+            assert writer.wait() == 0
+        assert store.blocks(0, max_blocks=99, max_bytes=MIB) == stored[:7]
 
 
 def test_a_reader_that_keeps_the_lock_file_hides_no_write(stored, path):

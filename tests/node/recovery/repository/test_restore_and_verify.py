@@ -1,11 +1,13 @@
 """Restores from a repository, up to a block or a time, and its verification as a stream."""
 
+import os
 import shutil
 
 import pytest
 
 from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.recovery.repository.repository import open_repository, segment_name
+from bitnexus.storage.chain.store import ChainStore
 from tests.node.archive_stage import bytes_of, chain_of
 from tests.node.cli_stage import run
 from tests.node.recovery.repository.damage import DAMAGE
@@ -67,6 +69,31 @@ def test_a_cut_chain_cannot_be_recovered_without_its_later_revocations(location,
 
     assert "were revoked later" in refusal("earlier", "--until", 10)
     assert "were revoked later" not in refusal("whole")
+
+
+@pytest.mark.parametrize(("until", "is_resumed"), [(15, False), (25, True)])
+def test_a_restore_that_was_killed_before_a_meta_page_resumes_with_an_earlier_until(
+    location, member_chain, tmp_path, monkeypatch, until, is_resumed
+):
+    """The killed restore has committed block 10, and has written the other pages of block 20."""
+    save = ChainStore.save
+
+    def save_until_killed(chain, **arguments):
+        with (chain.path / "data.mdb").open("r+b") as file:
+            metas = file.read(2 * 4096)
+            save(chain, **arguments)
+            if chain.last_index == 20:
+                os.pwrite(file.fileno(), metas, 0)
+                raise KeyboardInterrupt
+
+    with monkeypatch.context() as killed:
+        killed.setattr("bitnexus.cluster.offline.chain_builder._SAVE_BLOCKS", 10)
+        killed.setattr(ChainStore, "save", save_until_killed)
+        assert "to resume" in try_restore(location, tmp_path / "new").stderr
+    result = try_restore(location, tmp_path / "new", "--until", until)
+    assert result.code == 0, result.stderr
+    assert ("at block 21" in result.stderr) == is_resumed
+    assert chain_of(tmp_path / "new") == bytes_of(member_chain.blocks[: until + 1])
 
 
 def test_until_a_time_in_a_lost_segment_fails(location, member_chain, tmp_path):
