@@ -219,7 +219,9 @@ def cut_blocks(txn: Transaction, databases: Databases, *, keep: int, last_index:
         txn.delete(key, db=databases["bodies"])
     with txn.cursor(databases["terms"]) as cursor:
         while cursor.last() and number(cursor.value()) > keep:
-            cursor.delete()
+            # On a damaged page, `cursor.delete` raises SystemError instead of an LMDB error.
+            if not txn.delete(cursor.key(), db=databases["terms"]):
+                raise lmdb.CorruptedError("the keys of terms are out of order")
     level = 1
     while last_index + 1 >> level:
         # Delete the nodes of this level that are no longer complete.

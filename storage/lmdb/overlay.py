@@ -48,8 +48,9 @@ class _Transaction:
     def put(self, key: bytes, value: bytes, db: _Database = None, **_hints: bool) -> None:
         self._overlay.rows[db][key] = value
 
-    def delete(self, key: bytes, db: _Database) -> None:
+    def delete(self, key: bytes, db: _Database) -> bool:
         self._overlay.rows[db][key] = None
+        return True
 
     def cursor(self, db: _Database) -> _Cursor:
         return _Cursor(self._stored.cursor(db), self._overlay.rows[db])
@@ -79,9 +80,6 @@ class _Cursor(AbstractContextManager["_Cursor"]):
 
     def value(self) -> bytes:
         return self._value
-
-    def delete(self) -> None:
-        self._rows[self._key] = None
 
     def putmulti(self, rows: Iterable[tuple[bytes, bytes]], **_hints: bool) -> tuple[int, int]:
         added = dict(rows)

@@ -25,7 +25,12 @@ from bitnexus.node.protocol.problem_kinds import (
 )
 from bitnexus.node.protocol.refusals import RETRY_AFTER_S, back_off_s, refusal_problem
 from bitnexus.node.protocol.shapes import Problem
-from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
+from bitnexus.storage.errors import (
+    BlockNotFoundError,
+    DamagedBlockError,
+    DamagedStoreError,
+    IndexMismatchError,
+)
 
 __all__ = [
     "HANDLED_ERRORS",
@@ -73,7 +78,15 @@ def problem_reply(problem: Problem, headers: tuple[tuple[bytes, bytes], ...] = (
     return Reply(problem.status, encode_json(problem), PROBLEM_JSON, headers)
 
 
-Handled = ProblemError | LedgerError | ChangeError | BlockNotFoundError | DamagedBlockError
+Handled = (
+    ProblemError
+    | LedgerError
+    | ChangeError
+    | BlockNotFoundError
+    | DamagedBlockError
+    | DamagedStoreError
+    | IndexMismatchError
+)
 
 
 def error_reply(error: Handled) -> Reply:
@@ -101,7 +114,7 @@ def error_problem(error: Handled) -> Problem:  # noqa: PLR0911 - one case per er
             is_witness = isinstance(error, NotWitnessedError)
             kind = ProblemKind.NOT_WITNESSED if is_witness else ProblemKind.NO_MAJORITY
             return retryable_problem(kind, str(error))
-        case BehindError() | DamagedBlockError():
+        case BehindError() | DamagedBlockError() | DamagedStoreError() | IndexMismatchError():
             return retryable_problem(ProblemKind.UNAVAILABLE, f"{error}; try another node")
         case UnknownChangeError():
             detail = f"unknown: {error}; list the members to check whether the change was applied"

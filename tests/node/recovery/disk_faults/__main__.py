@@ -14,7 +14,12 @@ from tempfile import TemporaryDirectory
 from tests.node.recovery.disk_faults.chain_trials import ChainTrial, SavedChain
 from tests.node.recovery.disk_faults.faults import KINDS
 from tests.node.recovery.disk_faults.file_trials import file_trials
-from tests.node.recovery.disk_faults.index_trials import DateTrial, IndexTrial, SavedBooks
+from tests.node.recovery.disk_faults.index_trials import (
+    DateTrial,
+    IndexTrial,
+    SavedBooks,
+    running_trials,
+)
 from tests.node.recovery.disk_faults.search import TRIALS_DIRECTORY, search
 
 DRAWN_PER_TRIAL = 1_500
@@ -71,6 +76,7 @@ def _trials(base, seed, *, is_first):
     if is_first:
         yield IndexTrial(books, is_large=False)
     yield DateTrial(books)
+    yield from running_trials(base / "running", seed)
 
 
 def _totals(outcomes, column):

@@ -6,6 +6,7 @@ The trial replaces only the network: an intact member supplies each block that t
 import asyncio
 import shutil
 from contextlib import ExitStack, closing
+from copy import deepcopy
 from random import Random
 from typing import NamedTuple
 from unittest.mock import patch
@@ -27,7 +28,14 @@ from bitnexus.storage.chain.write_marker import WRITE_MARKER_KEY, put_write_mark
 from bitnexus.storage.errors import DamagedBlockError, StorageError
 from bitnexus.storage.lmdb.environment import MIB
 from bitnexus.storage.lmdb.pages import PageFile, Tree
-from tests.node.recovery.disk_faults.faults import PAGE_BYTES, RecordedFile
+from tests.node.recovery.disk_faults.faults import (
+    LOCK_FILE,
+    PAGE_BYTES,
+    LockFile,
+    RecordedFile,
+    expect_small_file,
+)
+from tests.node.recovery.disk_faults.search import Progress
 from tests.storage.builders import make_key, make_transaction
 from tests.storage.membership_chain import MembershipChain
 
@@ -112,7 +120,7 @@ class SavedChain:
     """
 
     def __init__(self, directory, seed, *, extra_blocks=0):
-        directory.mkdir(exist_ok=True)
+        directory.mkdir(parents=True, exist_ok=True)
         self.seed = seed
         self.case = ("ordinary", "reader", "crash", "0.12.0")[seed % 4]
         self.config = NodeConfig(data_dir=directory, name="n1", http_port=0, reserve_bytes=MIB)
@@ -129,11 +137,7 @@ class SavedChain:
             stack.enter_context(closing(chain))
             self._write(chain, workload, LAST_WRITES[seed // 4 % 5], extra_blocks)
         self.file.map_pages()
-        pages = PageFile(self.config.chain_dir)
-        root = pages.newest_meta().root
-        self._marker_pages = {Tree.decode(pages.find(root, (b"meta",))).root}
-        if self.case != "0.12.0":
-            self._marker_pages.add(root)
+        self.marker_pages = marker_pages(self.config.chain_dir, is_single=self.case == "0.12.0")
         kinds = ("append", "vote", "truncate", "commit", "append", "append")
         self.later = [workload.draw(kind, 3) for kind in kinds]
 
@@ -171,13 +175,13 @@ class SavedChain:
                 file.write(metas)
             self.file.record()
 
-    def may_refuse(self, fault):
-        """Return True if the fault can destroy every record of the last write."""
-        first = fault.offset // PAGE_BYTES
-        if fault.kind == "cut":
-            return first <= min(self._marker_pages)
-        missed = fault.lost_write.offset // PAGE_BYTES if fault.lost_write else first
-        return self.case == "0.12.0" and self._marker_pages <= {first, missed}
+
+def marker_pages(directory, *, is_single=False):
+    """Return the pages that have a record of the last write."""
+    pages = PageFile(directory)
+    root = pages.newest_meta().root
+    in_meta = Tree.decode(pages.find(root, (b"meta",))).root
+    return {in_meta} if is_single else {in_meta, root}
 
 
 class ChainTrial:
@@ -186,17 +190,21 @@ class ChainTrial:
     def __init__(self, saved, *, is_large):
         self.saved, self.file, self.data_dir = saved, saved.file, saved.config.data_dir
         self.name = f"{'large' if is_large else 'small'} chain of seed {saved.seed} ({saved.case})"
+        self._marker_pages = saved.marker_pages
         self._checked_bytes = 0 if is_large else at_start.CHECKED_BYTES
         self._saves = [*filter(None, [saved.interrupted]), *saved.later]
         self._states = [saved.before_crash, *(save.state for save in self._saves)]
         self._by_hash = {block.hash: block for state in self._states for block in state.blocks}
 
     def damage(self, fault):
+        self._replace_chain(fault.applied_to(self.file.content))
+
+    def _replace_chain(self, content):
         config = self.saved.config
         for entry in config.data_dir.glob("chain*"):
             shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
         config.chain_dir.mkdir()
-        self.file.path.write_bytes(fault.applied_to(self.file.content))
+        self.saved.file.path.write_bytes(content)
 
     def run(self, fault, progress):
         """Return the outcome, or raise an error. `progress` outlasts a crash of the process."""
@@ -208,9 +216,9 @@ class ChainTrial:
             while progress.starts < MOST_STARTS:
                 progress.starts += 1
                 try:
-                    self._run_node(progress)
+                    self._run_node(fault, progress)
                 except LostChainError:
-                    if not self.saved.may_refuse(fault):
+                    if not self._may_refuse(fault):
                         raise
                     return "refused"
                 except StorageError as error:
@@ -220,21 +228,34 @@ class ChainTrial:
                     return self._outcome(progress)
         raise AssertionError(f"the node still fails after {MOST_STARTS} starts")
 
+    def _may_refuse(self, fault):
+        """Return True if the fault can destroy every record of the last write."""
+        first = fault.offset // PAGE_BYTES
+        if fault.kind == "cut":
+            return first <= min(self._marker_pages)
+        missed = fault.lost_write.offset // PAGE_BYTES if fault.lost_write else first
+        return len(self._marker_pages) == 1 and self._marker_pages <= {first, missed}
+
     def _outcome(self, progress):
         if self._is_rebuilt():
             return "rebuilt at the start" if progress.starts == 1 else "rebuilt after a restart"
         return "repaired in place" if progress.repairs else "unchanged"
 
-    def _run_node(self, progress):
+    def _run_node(self, _fault, progress):
         with closing(self._start(progress)) as chain:
             if not progress.saves or progress.starts > 1:
                 self._read_everything(chain, self._states[progress.saves], progress)
-            for save in self._saves[progress.saves :]:
-                chain.save(**save.arguments)
-                progress.saves += 1
+            while progress.saves < len(self._saves):
+                self._save(chain, progress)
         if not self._is_rebuilt():  # the saves may have spread hidden damage
             with closing(self._start(progress)) as chain:
                 self._scrub(chain, self._states[-1], progress)
+
+    def _save(self, chain, progress):
+        progress.is_saving = True
+        chain.save(**self._saves[progress.saves].arguments)
+        progress.is_saving = False
+        progress.saves += 1
 
     def _is_rebuilt(self):
         return self.saved.config.data_dir.joinpath("chain.damaged").exists()
@@ -243,8 +264,9 @@ class ChainTrial:
         opening = at_start.open_repaired(self.saved.config, self.saved.bootstrap, lambda: False)
         chain = asyncio.run(opening)
         try:
-            if self.saved.interrupted and not progress.saves:
-                progress.saves = int(chain.last_index == len(self._states[1].blocks) - 1)
+            if progress.is_saving or (self.saved.interrupted and not progress.saves):
+                progress.saves += _has_state(chain, self._states[progress.saves + 1])
+                progress.is_saving = False
             _expect_state(chain, self._states[progress.saves])
             assert chain.owner == self.saved.bootstrap.identity.public_key
         except BaseException:
@@ -293,6 +315,53 @@ class ChainTrial:
         )
         while scrubber.step():
             pass
+
+
+class RunningChainTrial(ChainTrial):
+    """Damages a file of an open chain, and crashes after up to three further saves."""
+
+    def __init__(self, saved, file_name, *, is_large):
+        super().__init__(saved, is_large=is_large)
+        self.name = f"{file_name} of the running {self.name}"
+        path = saved.config.chain_dir / file_name
+        self.file = LockFile(path) if file_name == LOCK_FILE else deepcopy(saved.file)
+        self.damage(None)
+        with closing(self._start_and_save(Progress(), self.file.record)):
+            self.file.map_pages()
+            self._marker_pages = marker_pages(path.parent)
+
+    def damage(self, _fault):
+        self._replace_chain(self.saved.file.content)
+
+    def _run_node(self, fault, progress):
+        if progress.starts == 1:
+            with closing(self._start_and_save(progress, lambda: None)) as chain, ExitStack() as end:
+                end.callback(chain.check_file)  # a failing node checks for a rollback too
+                fault.apply_in_place(self.file.path)
+                saves, reads_first = divmod(progress.number % 6, 2)
+                if reads_first:
+                    self._read_everything(chain, self._states[progress.saves], progress)
+                for _ in range(saves + 1):
+                    self._save(chain, progress)
+                    expect_small_file(chain.path)
+        super()._run_node(fault, progress)
+
+    def _may_refuse(self, fault):
+        return self.file.path.name != LOCK_FILE and super()._may_refuse(fault)
+
+    def _start_and_save(self, progress, on_saved):
+        """The odd seeds damage the store before its first write."""
+        chain = self._start(progress)
+        on_saved()
+        for _ in range(0 if self.saved.seed % 2 else 2):
+            self._save(chain, progress)
+            on_saved()
+        return chain
+
+
+def _has_state(chain, state):
+    last_hash = chain.expected_hash(chain.last_index)
+    return (chain.hard_state, last_hash) == (state.hard_state, state.blocks[-1].hash)
 
 
 def _expect_state(chain, state):

@@ -9,8 +9,16 @@ from bitnexus.storage.lmdb.pages import BRANCH, LEAF, SUB_DATABASE, PageFile, Tr
 PAGE_BYTES = 4096
 SECTOR_BYTES = 512
 META_BYTES = 152
+LAST_PAGE_OFFSET = 136
 HEADER_BYTES = 16
 NODE_BYTES = 8
+DATA_FILE = "data.mdb"
+LOCK_FILE = "lock.mdb"
+LARGEST_FILE_BYTES = 8 << 20
+LOCK_BYTES = 256
+"""The header of a lock file and its first two reader slots."""
+MUTEX_WORDS = (*range(8, 12), *range(64, 68))
+"""The bytes that mark the two mutexes of a lock file as held, with glibc on x86-64."""
 KINDS = ("structure", "flip", "sector", "misplaced", "misdirected", "stale", "cut")
 """A flip in LMDB's own structures, a flip anywhere, a zeroed sector, a copy of a page at the wrong
 place, a write that reaches only the wrong place, a lost write, and a shortened file."""
@@ -34,10 +42,26 @@ class Fault(NamedTuple):
             return content[: self.offset]
         return content[: self.offset] + self.data + content[self.offset + len(self.data) :]
 
+    def apply_in_place(self, path):
+        """Damage a file that may be open and mapped."""
+        if self.lost_write is not None:
+            self.lost_write.apply_in_place(path)
+        with path.open("r+b") as file:
+            file.seek(self.offset)
+            if self.data is None:
+                file.truncate()
+            else:
+                file.write(self.data)
+
     def __str__(self):
         page, within = divmod(self.offset, PAGE_BYTES)
         text = f"{self.kind} at byte {within} of page {page} ({self.place})"
         return text if self.lost_write is None else f"{text} and {self.lost_write}"
+
+
+def expect_small_file(directory):
+    size_bytes = directory.joinpath(DATA_FILE).stat().st_size
+    assert size_bytes < LARGEST_FILE_BYTES, f"a write has grown the file to {size_bytes} bytes"
 
 
 class RecordedFile:
@@ -63,6 +87,7 @@ class RecordedFile:
 
     def map_pages(self):
         """Find the pages and the structures of an LMDB file."""
+        self.places, self.structure = {}, []
         pages = PageFile(self.path.parent)
         for number in (0, 1):
             self._note(number, "meta", range(META_BYTES))
@@ -148,3 +173,17 @@ class RecordedFile:
             self.places[page] = "free list" if is_free_list else "overflow"
         size = HEADER_BYTES + (item.size_bytes if is_free_list else 0)
         self._note(extent.start, self.places[extent.start], range(size))
+
+
+class LockFile(RecordedFile):
+    """A lock file. The fault model excludes a mutex that appears held, because LMDB then waits."""
+
+    def map_pages(self):
+        self._note(0, "lock", (at for at in range(LOCK_BYTES) if at not in MUTEX_WORDS))
+
+    def draw(self, random, kind):
+        while True:
+            fault = super().draw(random, kind)
+            damaged = fault.applied_to(self.content).ljust(LOCK_BYTES, b"\0")
+            if not any(damaged[at] for at in MUTEX_WORDS):
+                return fault

@@ -3,10 +3,12 @@
 import asyncio
 import shutil
 from contextlib import closing
+from functools import partial
 from random import Random
 from unittest.mock import patch
 
 from bitnexus.consensus.block import transaction_id
+from bitnexus.node.api.messages.problems import HANDLED_ERRORS
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.index import date_messages, date_process, process
 from bitnexus.node.index.batches import BatchReader, apply_through
@@ -16,11 +18,17 @@ from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.dates.records import RecordStore
 from bitnexus.storage.errors import StorageError
 from bitnexus.storage.index.recent import Place
-from bitnexus.storage.index.store import remove_index
+from bitnexus.storage.index.store import IndexStore, remove_index
 from bitnexus.storage.index.subjects import ACCOUNT
 from bitnexus.storage.lmdb.environment import shows_damage
-from tests.node.recovery.disk_faults.chain_trials import MOST_STARTS
-from tests.node.recovery.disk_faults.faults import RecordedFile
+from tests.node.recovery.disk_faults.chain_trials import MOST_STARTS, RunningChainTrial, SavedChain
+from tests.node.recovery.disk_faults.faults import (
+    DATA_FILE,
+    LOCK_FILE,
+    LockFile,
+    RecordedFile,
+    expect_small_file,
+)
 from tests.storage.bank import Bank, stored_chain
 
 SECRET = b"s" * 32
@@ -56,11 +64,15 @@ class SavedBooks:
 
 
 class _DerivedTrial:
-    """Opens a damaged index, adds the last blocks and reads everything, with a node's restarts."""
+    """Opens a damaged index, adds the last blocks and reads everything, with a node's restarts.
 
-    def __init__(self, books, directory):
+    With `open_file`, the trial instead damages that file of the open index, between two writes.
+    """
+
+    def __init__(self, books, directory, open_file):
         self.data_dir = books.config.data_dir
-        self.books, self.file = books, RecordedFile(directory / "data.mdb")
+        self.books, self.file = books, RecordedFile(directory / DATA_FILE)
+        self._is_running = open_file is not None
         shutil.rmtree(directory, ignore_errors=True)
         last_index = len(books.blocks) - 1
         with self._open_chain() as chain:
@@ -68,25 +80,37 @@ class _DerivedTrial:
                 self._read(chain, index)
                 self.file.record()
             self.file.map_pages()
-            self._right = self._read(chain, last_index)
+            self._content = self.file.content
+            if self._is_running:
+                self.name = f"{open_file} of the running {self.name}"
+                if open_file == LOCK_FILE:
+                    self.file = LockFile(directory / LOCK_FILE)
+            self._right = self._read(chain, last_index, self._record if self._is_running else None)
+
+    def _record(self):
+        self.file.record()
+        self.file.map_pages()
 
     def damage(self, fault):
         self.books.config.data_dir.joinpath(at_start.SUSPECT_FILE).unlink(missing_ok=True)
         shutil.rmtree(self.file.path.parent, ignore_errors=True)
         self.file.path.parent.mkdir()
-        self.file.path.write_bytes(fault.applied_to(self.file.content))
+        content = self._content if self._is_running else fault.applied_to(self._content)
+        self.file.path.with_name(DATA_FILE).write_bytes(content)
         self.file.path.with_name("original").touch()
 
-    def run(self, _fault, progress):
+    def run(self, fault, progress):
         """Return the outcome, or raise an error. `progress` outlasts a crash of the process."""
         if progress.starts:
             self._after_signal()
         with self._open_chain() as chain:
             while progress.starts < MOST_STARTS:
                 progress.starts += 1
+                is_due = self._is_running and progress.starts == 1
+                damage = partial(fault.apply_in_place, self.file.path) if is_due else None
                 try:
                     self._start()
-                    found = self._read(chain, chain.last_index)
+                    found = self._read(chain, chain.last_index, damage)
                 except StorageError as error:
                     if not self._prepare_restart(error):
                         raise
@@ -106,10 +130,10 @@ class _DerivedTrial:
 class IndexTrial(_DerivedTrial):
     """The index of ids, accounts and users."""
 
-    def __init__(self, books, *, is_large):
+    def __init__(self, books, open_file=None, *, is_large):
         self.name = f"{'large' if is_large else 'small'} index"
         self._checked_bytes = 0 if is_large else at_start.CHECKED_BYTES
-        super().__init__(books, books.config.index_dir)
+        super().__init__(books, books.config.index_dir, open_file)
 
     def _start(self):
         config = self.books.config
@@ -126,24 +150,53 @@ class IndexTrial(_DerivedTrial):
             error = IndexerFailedError()
         return at_start.prepare_restart(self.books.config, error)
 
-    def _read(self, chain, last_index):
-        blocks = self.books.blocks[: last_index + 1]
+    def _read(self, chain, last_index, between_writes=None):
         with patch.object(process, "_print_error"):
             opened = process._open_index(self.books.config.index_dir, chain, 0, SECRET)
         with closing(opened) as index:
-            source = BatchReader(chain, index.applied_index + 1, last_index)
-            apply_through(source, index, last_index, report=_expect_progress)
-            index.load_filters()
-            subjects = ["alice", "order", *(ACCOUNT + name for name in ("bank", *WALLETS))]
-            found = [
-                index.places([*self.books.ids, bytes(16)]),
-                index.users(ACCOUNT, after="", limit=99),
-                *(index.history(one, after=None, limit=999, newest_first=True) for one in subjects),
-            ]
-            if hasattr(self, "_right"):
-                assert found == self._right[:-1], "a lookup is wrong before the scrubber has run"
-            index.check(blocks)  # only the scrubber detects a hold that is missing from the list
-            return [*found, index.open_holds(after=b"", limit=999)]
+            if between_writes:
+                _apply(chain, index, last_index - 1)
+                between_writes()
+            _apply(chain, index, last_index)
+            expect_small_file(index.path)
+            return self._look_up(index, last_index)
+
+    def _look_up(self, index, last_index):
+        index.load_filters()
+        subjects = ["alice", "order", *(ACCOUNT + name for name in ("bank", *WALLETS))]
+        found = [
+            index.places([*self.books.ids, bytes(16)]),
+            index.users(ACCOUNT, after="", limit=99),
+            *(index.history(one, after=None, limit=999, newest_first=True) for one in subjects),
+        ]
+        if hasattr(self, "_right"):
+            assert found == self._right[:-1], "a lookup is wrong before the scrubber has run"
+        # Only the scrubber detects a hold that is missing from the list.
+        index.check(self.books.blocks[: last_index + 1])
+        return [*found, index.open_holds(after=b"", limit=999)]
+
+
+class IndexReaderTrial(IndexTrial):
+    """Damages the index while the node reads it. Each error must be one that causes a rebuild."""
+
+    def __init__(self, books, open_file):
+        super().__init__(books, open_file, is_large=True)
+        self.name = f"reader of {self.name}"
+
+    def _read(self, chain, last_index, between_writes=None):
+        found = super()._read(chain, last_index)
+        if between_writes is None:
+            return found
+        path = self.books.config.index_dir
+        opened = IndexStore.open(path, cluster_id=chain.cluster_id, secret=SECRET, readonly=True)
+        with closing(opened) as index:
+            index.expect(last_index)
+            between_writes()
+            try:
+                return self._look_up(index, last_index)
+            except StorageError as error:
+                assert isinstance(error, HANDLED_ERRORS), f"{error!r} causes the status 500"  # noqa: PT017 - any other error
+                raise
 
 
 class DateTrial(_DerivedTrial):
@@ -151,9 +204,9 @@ class DateTrial(_DerivedTrial):
 
     name = "date index"
 
-    def __init__(self, books):
+    def __init__(self, books, open_file=None):
         books.config.index_dir.mkdir(exist_ok=True)
-        super().__init__(books, books.config.data_dir / date_process.DATES_DIRECTORY)
+        super().__init__(books, books.config.data_dir / date_process.DATES_DIRECTORY, open_file)
 
     def _after_signal(self):
         remove_index(self.file.path.parent)
@@ -163,12 +216,15 @@ class DateTrial(_DerivedTrial):
             remove_index(self.file.path.parent)
         return is_unusable
 
-    def _read(self, chain, last_index):
+    def _read(self, chain, last_index, between_writes=None):
         store = RecordStore(self.file.path.parent, secret=SECRET, reserve_bytes=0)
         with closing(store.environment):
             server = date_process.DateServer(chain, store)
-            while server.handle(date_messages.Advance(last_index)).saved_index < last_index:
-                pass
+            if between_writes:
+                _advance(server, last_index - 1)
+                between_writes()
+            _advance(server, last_index)
+            expect_small_file(self.file.path.parent)
             requests = self._requests(last_index) if last_index == chain.last_index else ()
             return [bytes(server.handle(request).result) for request in requests]
 
@@ -182,6 +238,26 @@ class DateTrial(_DerivedTrial):
             yield date_messages.ReadIncoming(index, account[0], (0, 0, 0), 999)
             yield date_messages.ReadPage(index, account, ALL_DATES, 999, 1)
             yield date_messages.ReadHolds(index, account, LAST_PLACE, 999)
+
+
+def running_trials(base, seed):
+    """Yield a trial for both files of each store. A trial is valid until the next is created."""
+    saved, books = SavedChain(base / "chain", seed), SavedBooks(base / "books", seed)
+    for name in (DATA_FILE, LOCK_FILE):
+        yield RunningChainTrial(saved, name, is_large=True)
+        yield IndexTrial(books, name, is_large=True)
+        yield IndexReaderTrial(books, name)
+        yield DateTrial(books, name)
+
+
+def _apply(chain, index, last_index):
+    source = BatchReader(chain, index.applied_index + 1, last_index)
+    apply_through(source, index, last_index, report=_expect_progress)
+
+
+def _advance(server, last_index):
+    while server.handle(date_messages.Advance(last_index)).saved_index < last_index:
+        pass
 
 
 def _expect_progress(kind, _index, reason):

@@ -1,5 +1,6 @@
 """After any single fault of its files, a node has its last state or repairs the store."""
 
+from itertools import islice
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -10,16 +11,30 @@ from bitnexus.node.system.files import recovery_marker
 from bitnexus.storage.chain import last_write, store
 from bitnexus.storage.chain.write_marker import WriteMarker
 from bitnexus.storage.lmdb.pages import PageFile
-from tests.node.recovery.disk_faults.chain_trials import ChainTrial, SavedChain
-from tests.node.recovery.disk_faults.faults import KINDS, PAGE_BYTES, Fault
+from tests.node.recovery.disk_faults.chain_trials import ChainTrial, RunningChainTrial, SavedChain
+from tests.node.recovery.disk_faults.faults import (
+    DATA_FILE,
+    KINDS,
+    LAST_PAGE_OFFSET,
+    LOCK_FILE,
+    PAGE_BYTES,
+    Fault,
+)
 from tests.node.recovery.disk_faults.file_trials import file_trials
-from tests.node.recovery.disk_faults.index_trials import DateTrial, IndexTrial, SavedBooks
+from tests.node.recovery.disk_faults.index_trials import (
+    DateTrial,
+    IndexTrial,
+    SavedBooks,
+    running_trials,
+)
 from tests.node.recovery.disk_faults.search import TRIALS_DIRECTORY, search
+from tests.storage.chain_folder import key_of
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 
 ROOT_OFFSET = 128
 """The place of the main database's root in a meta page."""
+LOCK_ID_OFFSET = 48
 
 
 @pytest.fixture
@@ -39,6 +54,14 @@ def outcomes_of(findings):
 
 def newer_meta_page(saved):
     return PageFile(saved.config.chain_dir).newest_meta().transaction % 2
+
+
+def flips_of(file, offsets, bits):
+    return [
+        Fault("flip", at, bytes([file.content[at] ^ 1 << bit]), file.places[at // PAGE_BYTES])
+        for at in offsets
+        for bit in bits
+    ]
 
 
 def flips_in(saved, text):
@@ -124,6 +147,43 @@ def test_a_flip_in_the_flags_of_a_database_is_repaired(base):
     assert search(trial, faults).violations == []
 
 
+@pytest.mark.parametrize(
+    ("seed", "count"),
+    [(0, 2), *(pytest.param(seed, 10, marks=pytest.mark.thorough) for seed in range(1, 9))],
+)
+def test_a_running_node_keeps_its_last_state(base, seed, count):
+    for trial in running_trials(base, seed):
+        is_lock = trial.file.path.name == LOCK_FILE
+        findings = sample(trial, count, ("structure", "sector") if is_lock else KINDS)
+        assert findings.violations == []
+        assert is_lock or outcomes_of(findings) - {"unchanged"}
+
+
+@pytest.mark.parametrize("seed", [0, 1])
+def test_a_flip_in_the_id_of_a_lock_file_loses_no_write(base, seed):
+    trial = RunningChainTrial(SavedChain(base, seed), LOCK_FILE, is_large=True)
+    findings = search(trial, flips_of(trial.file, [LOCK_ID_OFFSET], range(7)))
+    assert findings.violations == []
+    assert outcomes_of(findings) == {"unchanged"}, "a restart is enough"
+
+
+def test_a_flip_in_the_last_page_of_an_open_store_is_repaired(base):
+    """The flips add 256 MiB, or more than the address space."""
+    offsets = [page + LAST_PAGE_OFFSET + byte for page in (0, PAGE_BYTES) for byte in (2, 5)]
+    for trial in islice(running_trials(base, 0), 4):
+        assert search(trial, flips_of(trial.file, offsets, [0])).violations == []
+
+
+def test_a_truncation_on_a_damaged_row_of_terms_is_repaired(base):
+    """The flip changes the size of the newest row. The next save deletes that row."""
+    trial = RunningChainTrial(SavedChain(base, 0), DATA_FILE, is_large=True)
+    row_start = bytes([8, 0, 0, 0, 0, 0, 8, 0]) + key_of(trial.saved.later[0].state.blocks[-1].term)
+    offsets = [at for at in trial.file.structure if trial.file.content.startswith(row_start, at)]
+    findings = search(trial, flips_of(trial.file, offsets, [4]))
+    assert findings.violations == []
+    assert outcomes_of(findings) == {"rebuilt after a restart"}
+
+
 def test_every_other_file_is_unchanged_or_is_not_trusted(base):
     for trial in file_trials(SavedChain(base, 0), SavedBooks(base / "books", 0)):
         findings = sample(trial, 20)
@@ -147,11 +207,7 @@ def test_the_search_finds_a_store_that_trusts_its_meta_pages(base, monkeypatch):
 def test_the_search_finds_a_start_that_checks_no_paths(base, monkeypatch):
     """A flip can point the newer meta page at an earlier root, which only the free list exposes."""
     trial = ChainTrial(SavedChain(base, 0), is_large=True)
-    faults = [
-        Fault("flip", at, bytes([trial.file.content[at] ^ 1 << bit]), "meta")
-        for at in (ROOT_OFFSET, PAGE_BYTES + ROOT_OFFSET)
-        for bit in range(8)
-    ]
+    faults = flips_of(trial.file, (ROOT_OFFSET, PAGE_BYTES + ROOT_OFFSET), range(8))
     assert search(trial, faults).violations == []
     monkeypatch.setattr(last_write, "check_paths", lambda *_: None)
     assert search(trial, faults).violations
