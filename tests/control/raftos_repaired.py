@@ -11,12 +11,6 @@ from tests.control.raftos_node import Disk
 
 
 @contextmanager
-def nothing(_raftos):
-    """Repair nothing."""
-    yield
-
-
-@contextmanager
 def writes_are_durable(_raftos):
     """Make a power cut lose nothing, as if raftos called fsync after every write."""
     with mock.patch.object(Disk, "cut_power", return_value=None):
@@ -42,11 +36,4 @@ def votes_are_kept(raftos):
         mock.patch.object(raftos.state.Follower, "init_storage", begin),
         mock.patch.object(storage, "__setitem__", set_item),
     ):
-        yield
-
-
-@contextmanager
-def both(raftos):
-    """Make writes durable and keep votes."""
-    with writes_are_durable(raftos), votes_are_kept(raftos):
         yield

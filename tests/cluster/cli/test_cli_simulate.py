@@ -10,7 +10,7 @@ import subprocess
 import sys
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from itertools import islice
+from itertools import count, islice
 
 import pytest
 from typer.testing import CliRunner
@@ -19,11 +19,13 @@ from bitnexus.cluster.cli.app import app
 from bitnexus.cluster.cli.testing import simulate
 from bitnexus.cluster.cli.testing.simulate import SimulateOptions, parse_seeds, run_simulate
 from bitnexus.cluster.errors import CommandError, ExitCode
+from bitnexus.cluster.simulation import world
 from bitnexus.cluster.simulation.campaign import Summary
 from bitnexus.cluster.simulation.plans import from_seed
 from bitnexus.cluster.simulation.walks.chains import DurableChain
 from bitnexus.consensus.append_entries import AppendHandler
 from tests.cluster.simulation.defects import DEFECTS, Defect, replaced
+from tests.cluster.simulation.search import default_runs, find_violation, search
 
 WALKS_ONLY = Defect(
     "a walk's disk ignores a save",
@@ -89,22 +91,28 @@ def test_the_first_failure_is_minimized_before_the_next_seed_runs(tmp_path):
     assert conditions in next(tmp_path.iterdir()).read_text()
 
 
-@pytest.mark.parametrize("seed", [0, 2, 3])
-def test_a_minimized_report_names_only_the_faults_in_its_trace(seed, tmp_path, monkeypatch):
+def test_a_minimized_report_names_only_the_faults_in_its_trace(tmp_path, monkeypatch):
     """Without any run to minimize, the scenario keeps many kinds that it never injects."""
     monkeypatch.setattr("bitnexus.cluster.simulation.campaign.MAX_RUNS", 0)
+
+    def names_a_fault(seed):
+        directory = tmp_path / str(seed)
+        directory.mkdir()
+        command = f"simulate --seeds {seed} --profile chaos --json --trace-dir {directory}"
+        done = CliRunner().invoke(app, shlex.split(command))
+        document = json.loads(done.stdout)
+        (trace,) = directory.iterdir()
+        traced = set(re.findall(r"FAULT ([^:\n]+)", trace.read_text()))
+        named = document["shrunk"]["faults"]
+        assert f"random faults that remain: {', '.join(named) or 'none'}\n" in done.stderr
+        assert set(named) <= traced
+        assert set(named) < set(document["violations"][0]["faults"])
+        return bool(named)
+
+    seeds = count()
     with next(each for each in DEFECTS if each.name == "a minority commits").planted():
-        done = CliRunner().invoke(
-            app,
-            shlex.split(f"simulate --seeds {seed} --profile chaos --json --trace-dir {tmp_path}"),
-        )
-    document = json.loads(done.stdout)
-    (trace,) = tmp_path.iterdir()
-    traced = set(re.findall(r"FAULT ([^:\n]+)", trace.read_text()))
-    named = re.search("random faults that remain: (.*)", done.stderr)[1].split(", ")
-    assert named == document["shrunk"]["faults"]
-    assert set(named) <= traced
-    assert set(named) < set(document["violations"][0]["faults"])
+        for _ in range(3):
+            search(seeds, names_a_fault)
 
 
 def test_a_liveness_failure_shows_the_progress_and_the_dropped_messages(tmp_path, capsys):
@@ -120,9 +128,15 @@ def test_a_liveness_failure_shows_the_progress_and_the_dropped_messages(tmp_path
 
 
 def test_only_selects_kinds_of_fault():
-    command = shlex.split("simulate --seeds 1 --profile chaos --minutes 0.05 --json --only")
-    done = CliRunner().invoke(app, [*command, "loss, reorder"])
-    assert {"loss", "reorder"} == json.loads(done.stdout)["faults"].keys()
+    command = shlex.split("simulate --profile chaos --minutes 0.05 --json --only")
+
+    def injects_both(seed):
+        done = CliRunner().invoke(app, [*command, "loss, reorder", "--seeds", str(seed)])
+        injected = json.loads(done.stdout)["faults"].keys()
+        assert injected <= {"loss", "reorder"}
+        return len(injected) == 2
+
+    search(count(), injects_both)
     wrong = CliRunner().invoke(app, [*command, "loss,lose"])
     assert ExitCode.USAGE == wrong.exit_code
     assert "unknown fault 'lose'" in wrong.stderr
@@ -147,8 +161,14 @@ def shrunk_replay_command(defect, campaign):
 @pytest.mark.thorough
 def test_the_shrunk_replay_command_reproduces_the_failure(tmp_path):
     """The command fails only while the defect is planted."""
-    defect = next(each for each in DEFECTS if each.name == "a restart forgets the vote")
-    campaign = "simulate --workload records --seeds 4:10 --minutes 0.2 --workers 1 --json"
+    defect = next(each for each in DEFECTS if each.name == "a save does not truncate")
+    scenarios = (
+        replace(run, workload="records", seconds=12.0, profile="chaos", nodes=5, clients=6)
+        for run in default_runs()
+    )
+    with defect.planted():
+        seed = find_violation(defect.found_by, map(world.simulate, scenarios)).scenario.seed
+    campaign = f"simulate --workload records --seeds {seed} --minutes 0.2 --workers 1 --json"
     campaign += " --profile chaos --nodes 5 --clients 6"
     campaign += f" --trace-dir {tmp_path}"
     command = shrunk_replay_command(defect, campaign)

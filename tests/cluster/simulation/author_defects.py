@@ -5,12 +5,15 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
+from bitnexus.cluster.chaos.clients.teller import postings_between
 from bitnexus.consensus.accounts import blocks, follow_ups
 from bitnexus.node.member import intake
 from bitnexus.node.member.forwarding import Forwarding
 from bitnexus.node.member.mempool import Mempool
 from bitnexus.node.member.pending_submissions import PendingSubmissions
+from tests.cluster.simulation.account_defects import HOLD, SHORT_HOLD
 from tests.cluster.simulation.defects import Defect, replaced
+from tests.cluster.simulation.scripts import request, sends
 
 
 def one_author_per_forward(right):
@@ -58,6 +61,8 @@ def in_format(module, chain_format):
     return ((module, "AUTHORS_FORMAT", replaced(chain_format)),)
 
 
+ZERO_POSTINGS = [*postings_between("ada", "eve", "1"), ("bob", "0", "EUR")]
+CAPTURES_ZERO = sends(HOLD, request("capture", HOLD, postings=ZERO_POSTINGS))
 WRONG_AUTHOR = "has the author .*, but .* sent it"
 author_defect = partial(Defect, workload="mixed", seconds=4.0, profile="calm")
 
@@ -82,11 +87,13 @@ AUTHOR_DEFECTS = (
         "the leader queues a batch without its author",
         ((Mempool, "add_all", queues_without_authors),),
         WRONG_AUTHOR,
+        script=sends(),
     ),
     author_defect(
         "an expiry has an author",
         ((blocks.BlockBuilder, "expire", signs_expiries),),
         "expire .* has the author|rejects block .*author",
+        script=sends(SHORT_HOLD),
     ),
     author_defect(
         "authors are recorded in format 3", in_format(blocks, 3), "before the switch to format 4"
@@ -95,12 +102,13 @@ AUTHOR_DEFECTS = (
         "format 4 declines a posting of zero",
         in_format(follow_ups, 5),
         "is (exceeds_hold|exceeds_transfer|currency_mismatch), but the model gives",
-        first_seed=3,
+        script=CAPTURES_ZERO,
     ),
     author_defect(
         "format 3 ignores a posting of zero",
         in_format(follow_ups, 3),
         "but the model gives .*(exceeds_hold|exceeds_transfer|currency_mismatch)",
-        first_seed=2,
+        script=CAPTURES_ZERO,
+        workload="payments",
     ),
 )

@@ -5,16 +5,18 @@ from unittest import mock
 
 from msgspec.structs import replace
 
-from bitnexus.cluster.chaos.clients.payment_teller import PaymentTeller
-from bitnexus.cluster.chaos.clients.teller import ACCOUNTS
+from bitnexus.cluster.chaos.clients.payment_teller import PaymentTeller, linked
+from bitnexus.cluster.chaos.clients.teller import ACCOUNTS, postings_between
 from bitnexus.consensus.accounts import blocks, checks, follow_ups, groups, rules, sources
 from bitnexus.consensus.accounts.operations import NO_OPTIONS, Capture, Reverse
 from bitnexus.consensus.accounts.results import decode_account, encode_result
 from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.accounts.tail import Tail
 from bitnexus.node.member import intake
-from tests.cluster.simulation.account_defects import DIFFERS
-from tests.cluster.simulation.defects import Defect, replaced
+from bitnexus.node.member.mempool import QueueLimits
+from tests.cluster.simulation.account_defects import DIFFERS, HOLD, PAYMENT
+from tests.cluster.simulation.defects import DISTANT, Defect, replaced
+from tests.cluster.simulation.scripts import await_leader, pay, request, send, sends, signed, wait
 
 # The C fast path
 
@@ -125,6 +127,29 @@ def draws_in_reverse(right):
     return lambda draw, accounts: right(draw, [*accounts[-2::-1], accounts[-1]])
 
 
+# Scripts
+
+DAY = "1969-12-30"
+LOCK = request("lock_period", through=DAY)
+BOBS_HOLD = signed(pay("bob", "eve", "4", hold_s=600), 0)
+SPLIT_POSTINGS = [*postings_between("bob", "eve", "4"), *postings_between("ada", "club", "4")]
+SPLIT_HOLD = signed(request("transfer", postings=SPLIT_POSTINGS, hold_s=600), 0)
+
+
+def simple_batch(**fields):
+    """Return enough simple transfers for the C library."""
+    return [pay("bank", "ada", "1", **fields) for _ in range(8)]
+
+
+def contests_a_member(world):
+    """Send a payment to the leader, and a group with the same id to a follower."""
+    leader, followers = await_leader(world)
+    send(world, leader, [PAYMENT])
+    send(world, followers[0], linked([pay("bank", "ada", "1"), PAYMENT]))
+    wait(world, 1)
+    world.clients.unresolved.clear()
+
+
 payment_defect = partial(Defect, workload="payments", seconds=4.0, profile="calm")
 
 PAYMENT_DEFECTS = (
@@ -132,99 +157,116 @@ PAYMENT_DEFECTS = (
         "the C fast path ignores a freeze",
         ((blocks, "accept_transfers", hides_freezes), *SENDS_SIMPLE_TRANSFERS),
         "although it is frozen|account_frozen",
-        first_seed=3,
+        script=sends(request("update", "ada", frozen="all"), simple_batch()),
     ),
     payment_defect(
         "the C fast path ignores the period lock",
         ((blocks, "accept_transfers", ignores_the_lock),),
         "in a locked period|period_locked",
-        first_seed=5,
+        script=sends(LOCK, simple_batch(date=DAY)),
     ),
     payment_defect(
         "a group is not rolled back",
         ((blocks, "decide_run", keeps_earlier_members),),
         "takes effect in part",
-        first_seed=1,
+        script=sends(linked([PAYMENT, pay("ada", "eve", "99")])),
     ),
     payment_defect(
         "a member does not see the members before it",
         ((groups.Overlay, "add", replaced(lambda *_: None)),),
         DIFFERS,
-        first_seed=1,
+        script=sends(linked([PAYMENT, pay("eve", "ada", "14")])),
     ),
     payment_defect(
         "a group is queued without its contested id",
         (QUEUES_SINGLY,),
         "a valid request was dropped",
-        first_seed=4,
+        script=sends(contests_a_member),
+        fixed=DISTANT,
     ),
     payment_defect(
         "a group is sealed without its contested id",
         (QUEUES_SINGLY, (blocks, "check_group", replaced(lambda _operations: None))),
         "incomplete or reordered",
-        first_seed=4,
+        script=sends(contests_a_member),
+        fixed=DISTANT,
     ),
     payment_defect(
         "a refund ignores earlier refunds",
         forgets_the_remainder(Reverse),
         "reverse .* (not yet refunded|the model gives)",
-        first_seed=3,
+        script=sends(PAYMENT, *(request("reverse", PAYMENT, amount="3") for _ in range(2))),
     ),
     payment_defect(
         "a capture ignores earlier follow-ups",
         forgets_the_remainder(Capture),
         "capture .* (than its hold reserved|the model gives)",
-        first_seed=2,
+        script=sends(HOLD, *(request("capture", HOLD, amount="5", final=False) for _ in range(2))),
     ),
     payment_defect(
         "a capture passes a ceiling",
         only_in("_capture", "check_ceilings"),
         "capture .*(above its ceiling|ceiling_exceeded)",
-        first_seed=33,
+        script=sends(HOLD, request("update", "eve", ceiling="10"), request("capture", HOLD)),
     ),
     payment_defect(
         "a reversal passes a freeze",
         only_in("_reverse", "check_not_frozen"),
         "reverse .*(although it is frozen|account_frozen)",
-        first_seed=22,
+        script=sends(PAYMENT, request("update", "eve", frozen="all"), request("reverse", PAYMENT)),
     ),
     payment_defect(
         "an increase passes a floor",
         only_in("_increase", "check_floors"),
         "increase .*(below its floor|insufficient_funds)",
-        first_seed=70,
+        script=sends(HOLD, request("increase", HOLD, amount="5")),
     ),
     payment_defect(
         "an increase needs no signature",
         only_in("_increase", "check_debits_signed"),
         "increase .*signature_required",
-        first_seed=76,
+        script=sends(BOBS_HOLD, request("increase", BOBS_HOLD, amount="1")),
     ),
     payment_defect(
         "a part of a split hold needs no signature",
         only_in("_part_of_hold", "check_debits_signed"),
         "(capture|void) .*signature_required",
-        first_seed=9,
+        script=sends(
+            SPLIT_HOLD, request("capture", SPLIT_HOLD, postings=postings_between("bob", "eve", "1"))
+        ),
     ),
     payment_defect(
         "the last day of a locked period is open",
         ((rules, "_check_timely", leaves_the_last_day_open),),
         "in a locked period|period_locked",
-        first_seed=2,
+        script=sends(LOCK, pay("ada", "eve", "1", date=DAY)),
     ),
     payment_defect(
         "an unapplied lock is ignored",
         ((Tail, "locked_through", replaced(lambda self: self._applied.locked_through())),),
         DIFFERS + "|in a locked period",
         profile="network",
-        first_seed=17,
+        script=sends([LOCK, pay("ada", "eve", "1", date=DAY)]),
+        fixed={"queue": QueueLimits(block_transactions=1)},
     ),
-    payment_defect("valid_until is ignored", ignores_option("valid_until_us"), "request_expired"),
-    payment_defect("if_available is ignored", ignores_option("if_available"), "condition_failed"),
+    payment_defect(
+        "valid_until is ignored",
+        ignores_option("valid_until_us"),
+        "request_expired",
+        script=sends(pay("ada", "eve", "1", valid_until="2001-01-01T00:00:00Z")),
+    ),
+    payment_defect(
+        "if_available is ignored",
+        ignores_option("if_available"),
+        "condition_failed",
+        script=sends(pay("ada", "eve", "1", if_available={"ada": {"min": "50"}})),
+    ),
     payment_defect(
         "sources are drawn in reverse order",
         ((sources, "shares", draws_in_reverse),),
         "(transfer|capture) .* has the .* but the model gives",
-        first_seed=1,
+        script=sends(
+            request("transfer", sources=["ada", "eve"], to="bank", currency="EUR", amount="1")
+        ),
     ),
 )

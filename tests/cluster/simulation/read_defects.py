@@ -4,7 +4,7 @@ from bitnexus.consensus.leadership import Leadership
 from bitnexus.consensus.messages import ReadRequest
 from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.member.reads import ReadBarriers
-from tests.cluster.simulation.defects import Defect, replaced
+from tests.cluster.simulation.defects import DISTANT, Defect, replaced
 
 UNCONFIRMED_READ = "no majority confirmed it after it began"
 UNCONFIRMED_REPLY = "no majority confirmed it after it was sent"
@@ -96,18 +96,27 @@ READ_DEFECTS = (
         ((Leadership, "_confirm_reads", confirms_later_rounds),),
         UNCONFIRMED_READ,
         "network",
+        nodes=5,
+        faults={},
+        fixed=DISTANT,
     ),
     Defect(
         "a read joins a round in flight",
         ((Leadership, "read", joins_round_in_flight),),
         "no majority confirmed it",
         "network",
+        nodes=5,
+        faults={},
+        fixed=DISTANT,
     ),
     Defect(
         "a reply confirms the later requests in flight too",
         ((ReadBarriers, "confirm", confirms_later_requests),),
         UNCONFIRMED_READ,
         "network",
+        nodes=3,
+        faults={},
+        fixed=DISTANT,
     ),
     Defect(
         "one echo confirms a round among five voters",
@@ -153,7 +162,6 @@ READ_DEFECTS = (
         ((Leadership, "_confirms_itself", trusts_learners),),
         UNCONFIRMED_REPLY,
         "membership",
-        first_seed=1,
     ),
     Defect(
         "a request confirms the leader's own reads",
@@ -166,5 +174,8 @@ READ_DEFECTS = (
         ((ReadBarriers, "next_token", joins_request_in_flight),),
         UNCONFIRMED_READ,
         "network",
+        nodes=3,
+        faults={},
+        fixed=DISTANT,
     ),
 )

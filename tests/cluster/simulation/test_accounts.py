@@ -7,9 +7,10 @@ import pytest
 from bitnexus.cluster.simulation.faults import Scenario
 from bitnexus.cluster.simulation.world import simulate
 from bitnexus.consensus.accounts.results import DeclineReason
+from bitnexus.node.member.mempool import QueueLimits
 from tests.cluster.simulation import account_defects
-from tests.cluster.simulation.defects import Defect
-from tests.cluster.simulation.reach import not_reached
+from tests.cluster.simulation.defects import planted
+from tests.cluster.simulation.search import Narrowed, assert_reached, seeds_of
 
 FRESH = secrets.randbits(32)
 PROFILES = ("chaos", "disk", "network", "membership")
@@ -45,7 +46,7 @@ def test_the_workload_reaches_every_decision_and_damaged_results():
     # This takes many seeds under disk faults. The defect "a transfer is reversed twice" reaches it.
     wanted.remove("decided: already_reversed")
     scenario = Scenario(0, 3, 10.0, "disk", workload="accounts")
-    assert set() == not_reached(wanted, scenario, seeds=range(30))
+    assert_reached(wanted, seeds_of(scenario))
 
 
 def test_the_default_workload_reaches_every_payment_rule():
@@ -53,8 +54,9 @@ def test_the_default_workload_reaches_every_payment_rule():
     wanted = {f"decided: {one}" for one in outcomes} | {"group members refused as conflicts"}
     wanted.add("decisions with an author")
     wanted.remove("decided: too_large")  # the workload rarely draws such an expensive group
-    scenario = Scenario(0, 3, 8.0, "calm", workload="mixed")
-    assert set() == not_reached(wanted, scenario, seeds=range(5, 35))
+    fixed = {"queue": QueueLimits(), "limits": {}}
+    scenario = Narrowed(0, 3, 8.0, "calm", clients=0, workload="mixed", fixed=fixed)
+    assert_reached(wanted, seeds_of(scenario))
 
 
 @pytest.mark.parametrize(
@@ -66,7 +68,7 @@ def test_the_default_workload_reaches_every_payment_rule():
 def test_the_cluster_survives_leaders_that_seal_invalid_blocks(forge, profile, seeds):
     """Followers reject the blocks, elect another leader, and every request has one outcome."""
     rejections = elections = 0
-    with Defect("a faulty leader", account_defects.faulty_leader(forge), "").planted():
+    with planted(*account_defects.faulty_leader(forge)):
         for seed in range(seeds):
             result = simulate(Scenario(seed, (3, 5)[seed % 2], 6.0, profile, workload="accounts"))
             assert result.violation is None, f"seed {seed}"

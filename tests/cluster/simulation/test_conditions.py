@@ -1,7 +1,7 @@
 """The conditions that seeds draw, the operator that acts on alarms, and known signatures."""
 
 import gc
-from dataclasses import replace
+from itertools import count
 
 import pytest
 from nacl.exceptions import BadSignatureError
@@ -15,13 +15,13 @@ from bitnexus.cluster.simulation.plans import from_seed
 from bitnexus.cluster.simulation.rejoins import Rejoins
 from bitnexus.cluster.simulation.world import World, simulate
 from bitnexus.node.member.channel import Channel
-from tests.cluster.simulation.reach import not_reached
+from tests.cluster.simulation.search import assert_reached, search, seeds_of
 
 REJOINED = "nodes that needed `node rejoin`"
 
 
 def test_a_message_takes_half_a_round_trip_and_its_transmission_time():
-    scenarios = (Scenario(seed, profile="calm", varies_conditions=True) for seed in range(100))
+    scenarios = (Scenario(seed, profile="calm", varies_conditions=True) for seed in count())
     scenario = next(
         run
         for run in scenarios
@@ -40,7 +40,7 @@ def test_a_message_takes_half_a_round_trip_and_its_transmission_time():
 
 
 def test_default_seeds_draw_round_trips_up_to_200_ms():
-    round_trips_us = [from_seed(seed).conditions.round_trip_us for seed in range(200)]
+    round_trips_us = [from_seed(seed).conditions.round_trip_us for seed in range(2_000)]
     assert 0 == min(round_trips_us)
     assert 180_000 < max(round_trips_us) <= 200_000
 
@@ -56,16 +56,17 @@ def test_a_description_names_only_the_conditions_that_differ_from_the_defaults()
 
 def test_varied_conditions_reach_their_states():
     wanted = {"admissions refused", "messages lost with their sender"}
-    scenario = Scenario(0, nodes=3, seconds=5.0, varies_conditions=True)
-    assert set() == not_reached(wanted, scenario, seeds=range(100))
+    scenarios = seeds_of(Scenario(0, nodes=3, seconds=5.0, varies_conditions=True))
+    assert_reached(
+        wanted, (run for run in scenarios if "SUBMITTED_PER_PUMP" in run.conditions.limits)
+    )
 
 
 @pytest.mark.thorough
 def test_a_node_that_refuses_every_member_stays_behind_without_the_operator(monkeypatch):
     monkeypatch.setattr(Rejoins, "_rejoin", lambda *_: None)
     scenario = Scenario(0, nodes=3, seconds=30.0, profile="membership", clients=1)
-    results = (simulate(replace(scenario, seed=seed)) for seed in range(200))
-    failed = next(result for result in results if result.violation)
+    failed = search(map(simulate, seeds_of(scenario)), lambda result: result.violation)
     monkeypatch.undo()
     result = simulate(failed.scenario)
     assert result.violation is None

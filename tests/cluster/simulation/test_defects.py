@@ -1,23 +1,21 @@
 """The simulator detects every planted defect with the intended check.
 
 The defects are listed in the `*defects.py` files. By default, one defect is planted for each kind
-of violation. `--thorough` plants them all, and checks that each seed passes without its defect.
+of violation, and `--thorough` plants them all.
 """
 
-import re
 from dataclasses import replace
 
 import pytest
 
-from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario
-from bitnexus.cluster.simulation.world import simulate
 from bitnexus.consensus.compiled import LIBRARY
 from tests.cluster.simulation.account_defects import ACCOUNT_DEFECTS
 from tests.cluster.simulation.author_defects import AUTHOR_DEFECTS
-from tests.cluster.simulation.defects import DEFECTS, pinned
+from tests.cluster.simulation.defects import DEFECTS, assert_detected
 from tests.cluster.simulation.membership_defects import MEMBERSHIP_DEFECTS
 from tests.cluster.simulation.payment_defects import PAYMENT_DEFECTS
 from tests.cluster.simulation.read_defects import READ_DEFECTS
+from tests.cluster.simulation.search import find_violation, run, seeds_of
 
 ALL = [
     *DEFECTS,
@@ -30,22 +28,6 @@ ALL = [
 SAMPLE = {defect.found_by: defect for defect in ALL}.values()
 
 
-def find(defect):
-    """Returns the first run with a violation among the defect's seeds."""
-    for seed in range(defect.first_seed, defect.first_seed + defect.seeds):
-        scenario = Scenario(
-            seed=seed,
-            nodes=defect.nodes,
-            seconds=defect.seconds,
-            profile=defect.profile,
-            workload=defect.workload,
-        )
-        result = simulate(pinned(scenario))
-        if result.violation is not None:
-            return result
-    return None
-
-
 @pytest.mark.parametrize(
     "defect",
     [pytest.param(one, marks=[pytest.mark.thorough] * (one not in SAMPLE)) for one in ALL],
@@ -54,9 +36,17 @@ def find(defect):
 def test_a_planted_defect_is_found(defect):
     if LIBRARY is None and defect.name.startswith("the C fast path"):
         pytest.skip("needs the C library")
+    assert_detected(defect.found_by, defect.scenario(), *defect.plants)
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    "defect",
+    [defect for defect in ALL if defect.script and defect.workload != "records"],
+    ids=lambda defect: defect.name,
+)
+def test_random_requests_expose_a_scripted_defect(defect):
+    scenario = replace(defect, fixed={}).random_scenario()
     with defect.planted():
-        found = find(defect)
-    assert found is not None, f"not found in {defect.seeds} seeds"
-    assert re.search(defect.found_by, found.violation or "") is not None
-    seconds = min(defect.seconds, found.violation_us / MICROS_PER_SECOND)
-    assert simulate(replace(found.scenario, seconds=seconds)).violation is None
+        find_violation(defect.found_by, map(run, seeds_of(scenario)))

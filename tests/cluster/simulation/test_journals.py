@@ -5,16 +5,15 @@ from dataclasses import replace
 import pytest
 
 from bitnexus.cluster.simulation import bank_clients
-from bitnexus.cluster.simulation.plans import from_seed
 from bitnexus.cluster.simulation.world import simulate
 from bitnexus.node.member.pending_submissions import PendingSubmissions
-from tests.cluster.simulation.defects import Defect
+from tests.cluster.simulation.defects import planted
+from tests.cluster.simulation.search import assert_reached, default_runs, find_violation
 
 
-def runs(seeds):
-    for seed in seeds:
-        settings = {"workload": "payments", "nodes": 3, "clients": 1, "seconds": 2.4}
-        yield simulate(replace(from_seed(seed), **settings))
+def runs():
+    settings = {"workload": "payments", "nodes": 3, "clients": 1, "seconds": 2.4}
+    return (replace(run, **settings) for run in default_runs())
 
 
 def resends_groups_last(right):
@@ -54,15 +53,10 @@ def many_journals(monkeypatch):
 
 
 def test_journals_keep_their_order():
-    reached = set()
-    for result in runs(range(2)):
-        assert result.violation is None
-        reached.update(result.coverage)
-    assert {"batches with groups", "journals replayed with other cuts"} <= reached
+    assert_reached({"batches with groups", "journals replayed with other cuts"}, runs())
 
 
 @pytest.mark.parametrize("plant", [resends_groups_last, passes_a_contested_item])
 def test_a_planted_reordering_is_found(plant):
-    with Defect(plant.__name__, ((PendingSubmissions, "unsettled_part", plant),), "").planted():
-        violation = next(filter(None, (result.violation for result in runs(range(40)))), None)
-    assert "overtook the item" in str(violation)
+    with planted((PendingSubmissions, "unsettled_part", plant)):
+        find_violation("overtook the item", map(simulate, runs()))

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from bitnexus.cluster.simulation import limits
-from bitnexus.cluster.simulation.plans import from_seed
+from bitnexus.cluster.simulation.conditions import Conditions
 from bitnexus.cluster.simulation.world import simulate
 from bitnexus.consensus.log import Log
 from bitnexus.consensus.progress import Progress
@@ -18,7 +18,8 @@ from bitnexus.node.member.reads import ReadBarriers
 from bitnexus.node.member.submissions import Submissions
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.errors import DamagedBlockError
-from tests.cluster.simulation.defects import Defect, replaced
+from tests.cluster.simulation.defects import DISTANT, planted, replaced
+from tests.cluster.simulation.search import Narrowed, default_runs, find_violation, seeds_of
 
 
 def keeps(attribute):
@@ -79,7 +80,6 @@ def imagines_damage(_right):
 PLANTS = {
     "damage that no fault has caused": (MemoryChain, "blocks_for_members", imagines_damage),
     r"a request starves \(the write": (Submissions, "settle_block", counts_any_block_as_progress),
-    r"a request starves \(the read": (ReadBarriers, "confirm", confirms_only_the_last_token),
     r"Log._recent_bytes of node\d is \d+, but": (Log, "truncate_from", keeps("_recent_bytes")),
     r"in Log._recent\b": (Log, "_trim", replaced(lambda _log: None)),
     "Progress.inflight_bytes": (Progress, "probe_from", keeps("inflight_bytes")),
@@ -90,17 +90,21 @@ PLANTS = {
     "in BlockFetcher.seen": (BlockFetcher, "mark_alive", remembers_each_members_messages),
     "in ReadBarriers.history": (ReadBarriers, "confirm", remembers_confirmations),
 }
-FIRST_SEEDS = {r"a request starves \(the read": 64}
-"""This seed has distant nodes. Its dense traffic is therefore slow, and cheap to simulate."""
 
 
 @pytest.mark.parametrize("violation", PLANTS)
 def test_default_seeds_detect_a_planted_defect(violation):
-    first = FIRST_SEEDS.get(violation, 0)
-    seeds = range(first, first + 100)
-    scenarios = (run for run in map(from_seed, seeds) if run.workload == "records")
-    with Defect(violation, (PLANTS[violation],), violation).planted():
-        assert any(re.search(violation, simulate(run).violation or "") for run in scenarios)
+    scenarios = (run for run in default_runs() if run.workload == "records")
+    with planted(PLANTS[violation]):
+        find_violation(violation, map(simulate, scenarios))
+
+
+def test_dense_traffic_detects_a_read_that_starves(monkeypatch):
+    """Distant nodes receive their dense traffic slowly, so it is cheap to simulate."""
+    monkeypatch.setattr(Conditions, "slack_s", 0)
+    scenario = Narrowed(0, 3, 1.0, "calm", 0, varies_requests=True, fixed=DISTANT)
+    with planted((ReadBarriers, "confirm", confirms_only_the_last_token)):
+        find_violation(r"a request starves \(the read", map(simulate, seeds_of(scenario)))
 
 
 @pytest.mark.parametrize(("is_leader", "where"), [(True, r"in block \d+"), (False, r"node\d")])
@@ -113,10 +117,9 @@ def test_a_rejected_block_is_reported_with_the_account_and_both_values(is_leader
 
         return apply
 
-    scenarios = (run for run in map(from_seed, range(100)) if run.workload == "payments")
-    with Defect("a stale cache", ((MemberBooks, "apply", forgets_changes),), "").planted():
-        violations = (simulate(scenario).violation or "" for scenario in scenarios)
-        violation = next(found for found in violations if "results: differ" in found)
+    scenarios = (run for run in default_runs() if run.workload == "payments")
+    with planted((MemberBooks, "apply", forgets_changes)):
+        violation = find_violation("results: differ", map(simulate, scenarios)).violation
     assert re.search(
         rf"{where} has the \w+ of '.*' as -?[\d.]+, but the model gives -?\d", violation
     )

@@ -15,8 +15,8 @@ from bitnexus.cluster.simulation.campaign import run_campaign, shrink
 from bitnexus.cluster.simulation.faults import KIND_OF, PROFILES, Scenario, SimulatedFault
 from bitnexus.cluster.simulation.plans import from_seed
 from bitnexus.cluster.simulation.world import simulate
-from tests.cluster.simulation.defects import DEFECTS, pinned
-from tests.cluster.simulation.reach import not_reached
+from tests.cluster.simulation.defects import DEFECTS
+from tests.cluster.simulation.search import assert_reached, search, seeds_of
 from tests.house_rules import ROOT
 from tests.support.subprocesses import run_captured
 
@@ -140,7 +140,9 @@ def test_keeping_a_readable_trace_changes_nothing():
     ],
 )
 def test_regression_seed_passes(scenario):
-    assert simulate(pinned(scenario)).violation is None
+    """Two reactive faults and the warm-up are omitted, because they shift the planned faults."""
+    without = (*scenario.without, SimulatedFault.BARE_MAJORITY, SimulatedFault.FORMER_LEADER)
+    assert simulate(replace(scenario, without=without, switches_first=False)).violation is None
 
 
 @pytest.mark.parametrize("turn", [0, *(pytest.param(turn, marks=THOROUGH) for turn in range(1, 8))])
@@ -176,7 +178,7 @@ def test_chaos_profile_covers_every_fault_and_hard_state():
         "no space",
         "index batches refused: disk full",
     }
-    assert set() == not_reached(wanted, Scenario(seed=0, nodes=5, seconds=30.0), seeds=range(30))
+    assert_reached(wanted, seeds_of(Scenario(seed=0, nodes=3, seconds=15.0)))
 
 
 @pytest.mark.thorough
@@ -194,7 +196,7 @@ def test_disk_profile_covers_its_faults_and_states():
         "TimeoutNow sent: disk full",
     }
     scenario = Scenario(seed=0, nodes=3, seconds=60.0, profile="disk")
-    assert set() == not_reached(wanted, scenario, seeds=range(1, 61))
+    assert_reached(wanted, seeds_of(scenario))
 
 
 @pytest.mark.thorough
@@ -219,28 +221,21 @@ def test_membership_profile_covers_its_faults_and_states():
         "elections prevented by a live leader",
     }
     scenario = Scenario(seed=0, nodes=5, seconds=30.0, profile="membership")
-    assert set() == not_reached(wanted, scenario, seeds=range(1, 41))
+    assert_reached(wanted, seeds_of(scenario))
 
 
 def test_a_failure_is_shrunk():
-    """Shrinking a failed run yields a failing run with fewer kinds of faults.
+    """A failure that depends on exact timing keeps many kinds of fault, so several are tried."""
 
-    Several seeds are tried, because a failure that depends on exact timing cannot be shrunk. Seed
-    10 fails early, so each attempt to shrink it is short.
-    """
-    defect = next(each for each in DEFECTS if each.name == "a restart forgets the vote")
-    kinds = []
+    def shrinks_to_few_faults(failed):
+        smallest = shrink(failed).scenario
+        assert smallest.clients <= failed.scenario.clients
+        return len(smallest.fault_kinds()) <= 3 < len(failed.scenario.fault_kinds())
+
+    defect = next(each for each in DEFECTS if each.name == "a save does not truncate")
     with defect.planted():
-        for seed in range(10, 30):
-            failed = simulate(pinned(Scenario(seed=seed, nodes=5, seconds=10.0)))
-            if failed.violation is None:
-                continue
-            smallest = shrink(failed)
-            assert smallest.scenario.clients <= failed.scenario.clients
-            kinds.append(sum(rate > 0 for rate in smallest.scenario.rates().values()))
-            if kinds[-1] <= 3:
-                break
-    assert min(kinds) <= 3
+        results = map(simulate, seeds_of(Scenario(seed=0, nodes=3, seconds=3.0, clients=2)))
+        search(results, lambda result: result.violation and shrinks_to_few_faults(result))
 
 
 def test_parallel_campaign_equals_a_sequential_campaign():
