@@ -13,6 +13,7 @@ After each fault test, all faults are healed, the nodes stop, and the history is
 their chains. A violation fails the test. pytest loads this plugin through its entry point in every
 project, so the ledger and the harness are imported only when a test uses a fixture.
 """
+# ruff: noqa: UP037 - pytest evaluates the annotations of fixtures, which would resolve the imports
 
 import contextlib
 import io
@@ -89,7 +90,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 @pytest.fixture
-def memory_ledger() -> Iterator[MemoryLedger]:
+def memory_ledger() -> "Iterator[MemoryLedger]":
     """Create an empty in-memory ledger for this test, with the methods of `Ledger`."""
     with _without_rewriting():
         ledger = MemoryLedger()
@@ -98,7 +99,7 @@ def memory_ledger() -> Iterator[MemoryLedger]:
 
 
 @pytest.fixture
-def async_memory_ledger() -> AsyncMemoryLedger:
+def async_memory_ledger() -> "AsyncMemoryLedger":
     """Create an empty in-memory ledger for this test, with the methods of `LedgerClient`.
 
     It binds to the event loop of its first call and needs no closing, so any asyncio plugin works.
@@ -110,7 +111,7 @@ def async_memory_ledger() -> AsyncMemoryLedger:
 @pytest.fixture
 def ledger_cluster(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[LedgerCluster]:
+) -> "Iterator[LedgerCluster]":
     """Start a cluster of real node processes for this test, and unset the ids of other clusters."""
     for name in (CLUSTER_ID_VARIABLE, INCARNATION_VARIABLE):
         monkeypatch.delenv(name, raising=False)
@@ -143,13 +144,13 @@ def ledger_cluster(
 
 
 @pytest.fixture
-def nemesis(ledger_cluster: LedgerCluster) -> ClusterNemesis:
+def nemesis(ledger_cluster: "LedgerCluster") -> "ClusterNemesis":
     """Return the fault injector for this test's cluster."""
     return ledger_cluster.nemesis
 
 
 @pytest.fixture
-def history(ledger_cluster: LedgerCluster) -> ClusterHistory:
+def history(ledger_cluster: "LedgerCluster") -> "ClusterHistory":
     """Return the history of this test's client operations and faults."""
     return ledger_cluster.history
 
