@@ -41,7 +41,10 @@ def _resolve_all(unused: frozenset[str]) -> None:
         for module in map(import_module, pending):
             for name, value in [*vars(module).items()]:
                 if isinstance(value, LazyImportType) and name not in unused:
-                    getattr(module, name)
+                    # Only a call that needs the module may fail. OpenTelemetry raises ValueError
+                    # if OTEL_PROPAGATORS names a propagator that is not installed.
+                    with suppress(ImportError, ValueError):
+                        getattr(module, name)
                 elif isinstance(value, msgspec.StructMeta):
                     with suppress(TypeError):  # the class is never decoded
                         msgspec.json.Decoder(value)  # `typing` imports while it builds a union

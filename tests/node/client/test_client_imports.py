@@ -92,3 +92,19 @@ def test_both_clients_connect_over_tls_without_an_import(tmp_path):
     with serving(FakeNode(), credentials=credentials_in(tmp_path, CERTIFICATE)) as (url,):
         named = url.replace("127.0.0.1", "localhost")
         assert 2 == run_python(OVER_TLS, named, CERTIFICATE, "token-to-record").count("recorded")
+
+
+WITHOUT_PROVIDER = """
+import os, sys
+os.environ["OTEL_PROPAGATORS"] = "not-installed"
+import opentelemetry.trace
+from bitnexus import Ledger
+
+with Ledger(sys.argv[1], token=sys.argv[2]) as ledger:
+    print(len(ledger.members().members))
+"""
+
+
+def test_a_client_works_if_a_module_that_its_calls_do_not_need_fails_to_import(served):
+    """Without a tracer provider, no call imports OpenTelemetry's propagators."""
+    assert "1\n" == run_python(WITHOUT_PROVIDER, served.url, served.tokens["admin"])
