@@ -108,3 +108,18 @@ with Ledger(sys.argv[1], token=sys.argv[2]) as ledger:
 def test_a_client_works_if_a_module_that_its_calls_do_not_need_fails_to_import(served):
     """Without a tracer provider, no call imports OpenTelemetry's propagators."""
     assert "1\n" == run_python(WITHOUT_PROVIDER, served.url, served.tokens["admin"])
+
+
+FROZEN = """
+import os, sys
+os.environ["OTEL_PROPAGATORS"] = "not-installed"
+import freezegun
+from bitnexus import Ledger
+
+with freezegun.freeze_time("2020-01-01"):
+    print("opentelemetry.propagate" in sys.modules)
+"""
+
+
+def test_freezegun_does_not_import_the_propagators_through_the_client():
+    assert "False\n" == run_python(FROZEN)
