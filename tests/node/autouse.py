@@ -9,18 +9,18 @@ import pytest
 
 from bitnexus.node.client.transport.http_transport import HttpTransport
 from bitnexus.node.system.aio import child_process
-from tests.node.fork_server import forking_index_processes
+from tests.node.fork_server import forking_children
 from tests.node.scripted_node import SCRIPTED_URLS
 
 
 @pytest.fixture(scope="session")
 def fork_server():
-    with forking_index_processes() as spawn:
+    with forking_children() as spawn:
         yield spawn
 
 
 @pytest.fixture(autouse=True, scope="module")
-def forked_index_processes(fork_server):
+def forked_children(fork_server):
     """End the patch with each file, because the process may run other directories afterwards."""
     with mock.patch.object(child_process, "spawn", fork_server):
         yield

@@ -1,10 +1,11 @@
-"""Starts index processes by forking a server that has already imported their modules.
+"""Starts a node's child processes by forking a server that has already imported their modules.
 
-The tests start hundreds of nodes in their own process, and each node's index process would spend
-0.2 s on imports. A forked index process runs the same module with the same arguments and pipes.
+The tests start hundreds of nodes in their own process, and each child would spend 0.2 s on imports.
+A forked child runs the same module with the same arguments, environment variables and pipes.
 Nodes that run as real processes, as in `tests/cluster`, still start theirs with `exec`.
 """
 
+import atexit
 import gc
 import json
 import os
@@ -20,17 +21,21 @@ from pathlib import Path
 
 from bitnexus.node.system.aio import child_process
 
-MODULE = "bitnexus.node.index.process"
+MODULES = (
+    "bitnexus.node.index.process",
+    "bitnexus.node.index.date_process",
+    "bitnexus.node.recovery.repository.process",
+)
 
 
 class ForkedProcess:
     """The part of `subprocess.Popen` that a node uses."""
 
-    def __init__(self, server, arguments, streams):
+    def __init__(self, server, module, arguments, streams):
         self.returncode = None
         self._status, passed = os.pipe()  # receives the pid, and then the exit code
-        request = json.dumps([str(Path.cwd()), *map(str, arguments)]).encode()
-        socket.send_fds(server, [request], [*streams, passed])
+        request = json.dumps([str(Path.cwd()), dict(os.environ), module, *map(str, arguments)])
+        socket.send_fds(server, [request.encode()], [*streams, passed])
         os.close(passed)
         self.pid = int(os.read(self._status, 10))
 
@@ -41,19 +46,24 @@ class ForkedProcess:
         return self.returncode
 
     def kill(self):
+        self.send_signal(signal.SIGKILL)
+
+    def send_signal(self, number):
         if self.poll() is None:
             with suppress(ProcessLookupError):
-                os.kill(self.pid, signal.SIGKILL)
+                os.kill(self.pid, number)
 
 
 @contextmanager
-def forking_index_processes():
-    """Run the server, and yield a replacement of `spawn` that sends it the index processes."""
+def forking_children():
+    """Run the server, and yield a replacement of `spawn` that forks the children in `MODULES`."""
     spawn = child_process.spawn
     server, passed = socket.socketpair(type=socket.SOCK_SEQPACKET)
 
     def start(module, *others):
-        return ForkedProcess(server, *others) if module == MODULE else spawn(module, *others)
+        if module in MODULES:
+            return ForkedProcess(server, module, *others)
+        return spawn(module, *others)
 
     with passed:
         process = subprocess.Popen(
@@ -64,11 +74,11 @@ def forking_index_processes():
 
 
 def serve():
-    """Handle requests until the socket closes. Only an index process returns, with its request."""
+    """Handle requests until the socket closes. Only a forked child returns, with its request."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps the waiting processes
     with socket.socket(fileno=os.dup(0)) as requests:
         while True:
-            request, descriptors, _, _ = socket.recv_fds(requests, 1 << 16, 4)
+            request, descriptors, _, _ = socket.recv_fds(requests, 1 << 18, 4)
             if not request:
                 sys.exit()
             if os.fork() == 0:
@@ -95,11 +105,23 @@ def fork_and_wait(stdin, stdout, stderr, status):
     os._exit(0)
 
 
+def run(module):
+    """Run a module as a program. Skip the interpreter's teardown, which takes 50 ms in a fork."""
+    del sys.modules[module]  # it runs again as `__main__`
+    try:
+        runpy.run_module(module, run_name="__main__")
+        sys.exit(0)
+    except SystemExit as end:
+        atexit.register(os._exit, 1 if isinstance(end.code, str) else end.code)
+        raise
+
+
 if __name__ == "__main__":
-    import_module(MODULE)
-    import_module("numpy")
-    del sys.modules[MODULE]  # it runs again as `__main__`
+    for name in (*MODULES, "numpy"):
+        import_module(name)
     gc.freeze()
-    directory, *sys.argv[1:] = serve()
+    directory, variables, name, *sys.argv[1:] = serve()
+    os.environ.clear()
+    os.environ.update(variables)
     os.chdir(directory)
-    runpy.run_module(MODULE, run_name="__main__")
+    run(name)
