@@ -11,6 +11,7 @@ import sys
 import threading
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import lru_cache, partial
 from typing import Any
 
 import msgspec
@@ -62,8 +63,12 @@ class WorkMeter:
     """Create the meter before the server, whose scheduler then uses the meter as its clock."""
 
     def __init__(self, patch):
-        self._units, self._cost, self._thread = 0, Cost(), threading.get_ident()
-        self._base_bytes = 0
+        self._cost, self._thread = Cost(), threading.get_ident()
+        self._decoded_units = self._began_units = self._sampled_units = self._base_bytes = 0
+        # This accepts a profile function's arguments and counts its calls in C, at half the cost.
+        self._count = lru_cache(maxsize=0)(slice)
+        loop = asyncio.get_running_loop()
+        patch.setattr(loop, "_run_once", partial(self._run_iteration, loop._run_once))
         patch.setitem(FairScheduler.__init__.__kwdefaults__, "clock", lambda: self._units * _UNIT_S)
         patch.setattr("bitnexus.node.books.read_budget.monotonic", lambda: 0)
         for module in [one for name, one in sys.modules.items() if name.startswith("bitnexus.")]:
@@ -81,12 +86,25 @@ class WorkMeter:
 
         patch.setattr(results, "decode_stored", read)
 
+    @property
+    def _units(self):
+        return self._count.cache_info().misses + self._decoded_units
+
+    def _run_iteration(self, run_once):
+        run_once()
+        units = self._units
+        self._cost.step_units = max(self._cost.step_units, units - self._began_units)
+        self._began_units = units
+        if units - self._sampled_units > _SAMPLE_UNITS:
+            self._sampled_units = units
+            self._sample_memory()
+
     def _counted(self, decode, shape):
         def counted(raw, **options):
             value = decode(raw, **options)
             units = len(raw) // (1 if options.get("type", shape) is Any else _TYPED_BYTES_PER_UNIT)
             if threading.get_ident() == self._thread:
-                self._units += units
+                self._decoded_units += units
             if units > _SAMPLE_UNITS:
                 self._sample_memory()
             return value
@@ -102,21 +120,10 @@ class WorkMeter:
     def measure(self):
         """Yield the `Cost` of the `with` block."""
         gc.collect()
-        loop, sampled, before = asyncio.get_running_loop(), self._units, self._units
+        self._began_units = self._sampled_units = self._units
         cost = self._cost = Cost()
         self._base_bytes = _memory_bytes()
-        run_once = loop._run_once.__code__
-
-        def count(frame, event, _):
-            nonlocal sampled, before
-            self._units += 1
-            if frame.f_code is run_once and event == "return":
-                cost.step_units, before = max(cost.step_units, self._units - before), self._units
-                if before - sampled > _SAMPLE_UNITS:
-                    sampled = before
-                    self._sample_memory()
-
-        sys.setprofile(count)
+        sys.setprofile(self._count)
         try:
             yield cost
         finally:
