@@ -7,6 +7,7 @@ import asyncio
 import shutil
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 from bitnexus.cluster.new.node import Introduction, NewNode, init_node, make_restored
 from bitnexus.cluster.offline.restore import open_backup
@@ -217,12 +218,18 @@ class InProcessCluster:
         return self
 
     async def __aexit__(self, kind, error, trace):
-        """Stop all nodes concurrently, because no leadership transfer is needed."""
+        """Stop the followers, and then the leader, which has no successor to wait for."""
         for server in self.servers.values():
             await server.stop()
+        running = [node for node in self.nodes.values() if node.is_running]
+        leaders = [node for node in running if node._parts.core.raft.leadership is not None]
         async with asyncio.TaskGroup() as group:
             for node in self.nodes.values():
-                group.create_task(node.stop())
+                if node not in leaders:
+                    group.create_task(node.stop())
+        for node in leaders:
+            node._parts.peers.administration.transfer_leadership_before_stop = AsyncMock()
+            await node.stop()
 
 
 async def apply_until(node, holds):
