@@ -107,7 +107,7 @@ async def test_a_real_node_names_an_invalid_filter_and_reports_its_writes(tmp_pa
     queries = [{name: text} for name in ("min_balance", "max_balance") for text in malformed]
     queries += [{"max_balance": "-2", "min_balance": "-1"}, {"metadata": "gold"}]
     queries += [{"names": '["ada"]', name: "0"} for name in ("min_balance", "metadata.tier")]
-    async with served_books(tmp_path) as books:
+    async with served_books(tmp_path, size=1) as books:
         for query in queries:
             problem = (await books.get("accounts", **query)).json()
             assert 400 == problem["status"]

@@ -18,7 +18,7 @@ NAMES = [*ODD, *(f"u:{n // 9}:{n}" for n in range(60))]
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def books(tmp_path_factory):
-    async with served_books(tmp_path_factory.mktemp("books")) as served:
+    async with served_books(tmp_path_factory.mktemp("books"), size=1) as served:
         served.moves, served.names = [], []
         await served.node.administration.upgrade(timeout_s=30)
         served.node.submit = partial(served.node.submit, author="ann")  # the sums skip that part

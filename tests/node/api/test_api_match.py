@@ -29,7 +29,7 @@ MATCHES = {
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def books(tmp_path_factory):
-    async with served_books(tmp_path_factory.mktemp("books")) as served:
+    async with served_books(tmp_path_factory.mktemp("books"), size=1) as served:
         node = served.node
         await asyncio.gather(*(node.open_account(one, currency="EUR", floor=None) for one in NAMES))
         await node.transfer("x", "a:x", "7", "EUR")

@@ -93,7 +93,8 @@ OUT_OF_SCOPE = [
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def books(tmp_path_factory):
-    async with served_books(tmp_path_factory.mktemp("books"), TOKENS, booking_days=1) as served:
+    directory = tmp_path_factory.mktemp("books")
+    async with served_books(directory, TOKENS, size=1, booking_days=1) as served:
         node = served.node
         for name in ("ada-a", "shop-a", "shop-b"):
             await node.open_account(name, currency="EUR", floor=None, metadata={})

@@ -33,7 +33,7 @@ PAYER, SHOP, ORDERS = "ada-regular", "ada-shop", 26
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def books(tmp_path_factory, always_indexed):
     """Serve a mixed history and then a regular history, with no block in memory."""
-    async with served_books(tmp_path_factory.mktemp("sets")) as served:
+    async with served_books(tmp_path_factory.mktemp("sets"), size=1) as served:
         node = served.node
         await node.switch_format(4, timeout_s=60)
         await mixed_history.fill(node, Random(1), 120)

@@ -22,7 +22,7 @@ RARE, TRANSFERS = "ada-rare", 300
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def books(tmp_path_factory):
     """Serve a mixed history, and then a batch in which few transfers name `RARE`."""
-    async with served_books(tmp_path_factory.mktemp("shortcuts")) as served:
+    async with served_books(tmp_path_factory.mktemp("shortcuts"), size=1) as served:
         node, random = served.node, Random(1)
         await node.switch_format(4, timeout_s=60)
         await mixed_history.fill(node, random, 40)
