@@ -186,3 +186,24 @@ def test_a_longer_copy_over_an_open_store_is_a_replacement(stored, path, author,
     write_at(path, 0, (other / "data.mdb").read_bytes())
     with pytest.raises(StoreReplacedError):
         vote(store)
+
+
+@pytest.mark.parametrize("saves", [0, 3])
+def test_an_older_copy_during_a_commit_is_a_rollback(stored, path, author, opened, saves):
+    """The copy arrives while the writer waits for the sync of its meta page."""
+    store = opened(path)
+    for _ in range(4):  # the next saves then reuse pages
+        append(store)
+    older = (path / "data.mdb").read_bytes()
+    for block in author.blocks(saves, term=2):
+        append(store, block)
+    note_commit = store._environment._note_commit
+
+    def copy_then_note(**options):
+        write_at(path, 0, older)
+        note_commit(**options)
+
+    store._environment._note_commit = copy_then_note
+    for use in (lambda: vote(store), store.check_file, lambda: append(store)):
+        with pytest.raises(StoreReplacedError, match="overwritten with an older copy"):
+            use()

@@ -95,11 +95,11 @@ def test_a_read_between_a_commit_and_the_end_of_its_write_is_not_damage(path, mo
         environment.check_file()
         found.append(get(environment))
 
-    def read_then_note():
+    def read_then_note(**options):
         reader = threading.Thread(target=read)
         reader.start()
         reader.join()
-        note_commit()
+        note_commit(**options)
 
     with open_environment(path) as environment:
         note_commit = environment._note_commit
