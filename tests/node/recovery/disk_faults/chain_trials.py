@@ -326,9 +326,11 @@ class RunningChainTrial(ChainTrial):
         path = saved.config.chain_dir / file_name
         self.file = LockFile(path) if file_name == LOCK_FILE else deepcopy(saved.file)
         self.damage(None)
-        with closing(self._start_and_save(Progress(), self.file.record)):
+        progress = Progress()
+        with closing(self._start_and_save(progress, self.file.record)):
             self.file.map_pages()
-            self._marker_pages = marker_pages(path.parent)
+            is_single = saved.case == "0.12.0" and not progress.saves
+            self._marker_pages = marker_pages(path.parent, is_single=is_single)
 
     def damage(self, _fault):
         self._replace_chain(self.saved.file.content)
