@@ -5,7 +5,7 @@ a truncation of committed blocks) raises AssertionError instead and must not be 
 """
 
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from bitnexus.consensus.errors import PicklableError
 
@@ -152,3 +152,7 @@ class DuplicateTransactionError(ChainInvariantError):
         self.transaction_id = transaction_id
         self.first = first
         self.second = second
+
+
+DAMAGE_ERRORS: Final = (DamagedBlockError, DamagedStoreError, IndexMismatchError)
+"""The errors of a read that finds damage in the chain or the index."""

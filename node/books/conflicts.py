@@ -22,7 +22,7 @@ from bitnexus.node.member.build_outcome import CONFLICT_ADVICE
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import LedgerError, Refusal, RefusalReason
 from bitnexus.node.protocol.rights import Right
-from bitnexus.storage.errors import DamagedBlockError
+from bitnexus.storage.errors import DAMAGE_ERRORS
 from bitnexus.storage.index.recent import id_of
 
 _DECLINED_ADVICE: Final = (
@@ -94,7 +94,7 @@ class ConflictExplainer:
         if Right.READ not in self._client.may or self._budget.is_spent:
             return None, []
         scope = self._client.users
-        with suppress(LedgerError, DamagedBlockError):  # the conflict is final without this read
+        with suppress(LedgerError, *DAMAGE_ERRORS):  # the conflict is final without this read
             first = await self._books.decisions.recorded(id_of(sent.raw))
             if first is not None and await self._books.transfers.is_visible(first.decision, scope):
                 await charge(len(sent.raw))

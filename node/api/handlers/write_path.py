@@ -32,7 +32,7 @@ from bitnexus.node.protocol.shapes import Problem
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.writes.dry_run import DryRun
 from bitnexus.node.runtime.writes.list_results import dry_result, recorded_result
-from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError, IndexMismatchError
+from bitnexus.storage.errors import DAMAGE_ERRORS
 
 type Results = list[bytes | Problem]
 type _Members = Sequence[Requested]
@@ -209,7 +209,7 @@ async def read_after[Result](outcome: Decided, read: Callable[[], Awaitable[Resu
     """
     try:
         return await read()
-    except (LedgerError, DamagedBlockError, DamagedStoreError, IndexMismatchError) as error:
+    except (LedgerError, *DAMAGE_ERRORS) as error:
         detail = f"the write is committed, but a read for its response failed: {error}"
         refusal = Refusal(outcome.id, RefusalReason.UNKNOWN, f"{detail}; retry with the same id")
         raise ProblemError(refusal_problem(refusal)) from error

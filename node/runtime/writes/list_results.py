@@ -22,7 +22,7 @@ from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.operation_results import AnyResult, DeclinedTransfer, OperationResult
 from bitnexus.node.protocol.outcomes import LedgerError, NodeReceipt
 from bitnexus.node.runtime.writes.dry_run import BooksNode
-from bitnexus.storage.errors import DamagedBlockError
+from bitnexus.storage.errors import DAMAGE_ERRORS
 
 _NO_RECEIPT: Final = NodeReceipt(bytes(16), 0, 0, b"", 0)
 
@@ -67,7 +67,7 @@ async def explain_decline(node: BooksNode, decision: Decision, scope: Scope) -> 
     """Return the error for the sender of a declined operation. This can read the original."""
     terms, original = decision.operation.terms, None
     if decision.reason is DeclineReason.NOT_REVERSIBLE and isinstance(terms, Reverse):
-        with suppress(LedgerError, DamagedBlockError):  # the decline is final without this read
+        with suppress(LedgerError, *DAMAGE_ERRORS):  # the decline is final without this read
             found = await node.books.decisions.recorded(terms.original)
             if found is not None and await node.books.transfers.is_visible(found.decision, scope):
                 original = found.decision

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from decimal import Decimal
+from pathlib import Path
 from uuid import uuid4
 
 import msgspec
@@ -12,7 +13,7 @@ from bitnexus.node.api.messages.serializers import verifiable_block
 from bitnexus.node.books import decision_reads, read_budget
 from bitnexus.node.protocol.input.account_requests import NewTransfer
 from bitnexus.node.protocol.shapes import BlockDetail
-from bitnexus.storage.errors import DamagedBlockError
+from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError, IndexMismatchError
 from tests.node.access_stage import bearer
 from tests.node.api_fixture import problem_of
 
@@ -158,3 +159,25 @@ async def test_a_failed_read_after_the_commit_is_not_reported_as_a_refusal(
     assert ("urn:bitnexus:problem:unknown", operation_id) == (problem["type"], problem.get("id"))
     assert "committed" == (await books.read(f"receipts/{operation_id}"))["status"]
     assert 201 == (await books.post(path, {"id": operation_id, **body})).status_code
+
+
+@pytest.mark.parametrize(
+    "error", [IndexMismatchError("planted"), DamagedStoreError(Path("chain"), "planted")]
+)
+async def test_a_failed_explanation_does_not_hide_a_recorded_operation(books, monkeypatch, error):
+    """The type `unavailable` would mean that nothing was recorded."""
+    _, ada, shop = await books.open()
+    paid = await books.node.transfer(ada, shop, "1", "EUR")
+    reversal = await books.node.reverse(paid.id)
+    terms = {"from": ada, "to": shop, "amount": "2", "currency": "EUR"}
+    transfers = [{"id": str(one), **terms} for one in (uuid4(), paid.id)]
+
+    async def damaged(*_):
+        raise error
+
+    monkeypatch.setattr(books.node.books.decisions, "recorded", damaged)
+    response = await books.post("transfers/batch", {"transfers": transfers})
+    assert response.status_code == 200, response.text
+    assert "already recorded with different content" in response.text
+    response = await books.post(f"transfers/{reversal.id}/reverse", {"id": str(uuid4())})
+    assert response.json()["reason"] == "not_reversible"
