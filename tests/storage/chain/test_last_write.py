@@ -30,6 +30,19 @@ from bitnexus.storage.chain.store import ChainStore
 chain = ChainStore.open(pathlib.Path(sys.argv[1]))
 chain.save(hard_state=None, truncate_from=7, blocks=[])
 """
+PROBER = """
+import pathlib, sys
+from bitnexus.storage.chain.store import ChainStore
+chain = ChainStore.open(pathlib.Path(sys.argv[1]), reserve_bytes=0)
+file = chain.path / "data.mdb"
+older = file.read_bytes()
+for _ in range(2):
+    chain.save(hard_state=None, truncate_from=None, blocks=[])
+with file.open("wb") as copy:
+    chain.probe_space(0)
+    copy.write(older)
+chain.probe_space(0)
+"""
 
 
 def write_at(path, offset, data):
@@ -207,3 +220,9 @@ def test_an_older_copy_during_a_commit_is_a_rollback(stored, path, author, opene
     for use in (lambda: vote(store), store.check_file, lambda: append(store)):
         with pytest.raises(StoreReplacedError, match="overwritten with an older copy"):
             use()
+
+
+def test_an_idle_store_survives_until_a_copy_is_complete(stored, path):
+    """`cp` truncates the file first. After a SIGBUS, the node would restart with the older copy."""
+    with start_python(PROBER, path) as prober:
+        assert "overwritten with an older copy" in prober.communicate()[1]
