@@ -144,7 +144,8 @@ def test_the_tutorial(terminal):
         if text == "bitnexus up\n":
             terminal.up("--postgres", "none")
         elif language == "python":
-            terminal.run_program(text)
+            # The same total in fewer payments. The long loop gives a reader time to kill a node.
+            terminal.run_program(text.replace("(3000)", "(30)").replace('"0.01"', '"1.00"'))
         elif language == "sh":
             terminal.run("set -e\n" + text)
         else:
