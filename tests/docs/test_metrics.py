@@ -148,5 +148,6 @@ def test_alerts_tell_an_outage_from_a_nuisance(tmp_path):
         for series, values, firing in FIRING
     ]
     file = tmp_path / "tests.yml"
-    file.write_text(json.dumps({"rule_files": [str(DOCS / "alerts.yml")], "tests": tests}))
+    rules = {"rule_files": [str(DOCS / "alerts.yml")], "evaluation_interval": "5m"}
+    file.write_text(json.dumps(rules | {"tests": tests}))
     subprocess.run(["promtool", "test", "rules", file], check=True)
