@@ -12,10 +12,10 @@ PHONE = {"viewport": {"width": 360, "height": 700}, "has_touch": True, "color_sc
 
 
 @pytest.fixture(scope="module")
-def books(tmp_path_factory):
+def books(tmp_path_factory, node_count):
     """`Books` on a thread, because Playwright has this thread's event loop. `run` awaits there."""
     with LoopThread() as thread:
-        served = thread.enter(served_books(tmp_path_factory.mktemp("books")))
+        served = thread.enter(served_books(tmp_path_factory.mktemp("books"), size=node_count))
         served.run = thread.run
         yield served
 

@@ -55,6 +55,12 @@ def browser(chromium):
         browser.close()
 
 
+@pytest.fixture(scope="module")
+def node_count():
+    """The size of the cluster behind `books`. A file overrides this fixture if it needs more."""
+    return 1
+
+
 @pytest.fixture
 def context_options():
     """Parametrize this fixture to pass other options to `new_context`, such as a time zone."""

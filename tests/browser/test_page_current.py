@@ -30,6 +30,11 @@ OVERLOADED_NODE = """async () => {
 }"""
 
 
+@pytest.fixture(scope="module")
+def node_count():
+    return 3
+
+
 def deposit(books, bank, ada):
     """Book 1.00 EUR in January, and return the transfer's new memo."""
     memo = f"{ada} deposit {books.run(books.node.account(ada)).version}."

@@ -37,7 +37,7 @@ def books(tmp_path_factory):
         await node.record_transaction(user_id="ada-1", kind="transfer", payload={"to": "eve"})
 
     with LoopThread() as thread:
-        served = thread.enter(served_books(tmp_path_factory.mktemp("books"), tokens))
+        served = thread.enter(served_books(tmp_path_factory.mktemp("books"), tokens, size=1))
         served.run = thread.run
         served.run(fill(served.node))
         yield served
