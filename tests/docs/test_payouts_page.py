@@ -65,7 +65,7 @@ print(sorted(seen))
 def run_example(directory, service, test=TEST):
     (directory / "payouts.py").write_text(service)
     (directory / "points.py").write_text(POINTS)
-    return run_pytest(directory, code=test)
+    return run_pytest(directory, "--disable-plugin-autoload", code=test)
 
 
 def defined(code, name, **names):
