@@ -86,7 +86,8 @@ def mix(tmp_path_factory):
     package = tmp_path_factory.mktemp("elixir") / "package"
     source = ROOT / "tools/client/elixir/bitnexus_ledger"
     shutil.copytree(source, package, ignore=shutil.ignore_patterns("_build"))
-    variables = {"ELIXIR_ERL_OPTIONS": "+fnu +sbwt none", "HEX_OFFLINE": "1"}
+    variables = {"ELIXIR_ERL_OPTIONS": "+fnu +sbwt none +sbwtdcpu none +sbwtdio none"}
+    variables |= {"ERL_COMPILER_OPTIONS": "no_ssa_opt", "HEX_OFFLINE": "1"}
     options = {"cwd": package, "env": os.environ | variables}
     subprocess.run([require_program("mix"), "compile"], check=True, **options)
     return options
