@@ -35,6 +35,10 @@ def preload(*, is_blocking: bool) -> None:
 @cache
 def _resolve_all(unused: frozenset[str]) -> None:
     codecs.lookup("idna")  # `socket` and `ssl` load it for the first host name
+    package = import_module("bitnexus")
+    for name, value in [*vars(package).items()]:  # a program may write `except bitnexus.Error`
+        if isinstance(value, LazyImportType) and any(own in repr(value) for own in _PACKAGES):
+            getattr(package, name)
     done: set[str] = set()
     while pending := {name for name in [*sys.modules] if name.startswith(_PACKAGES)} - done:
         done |= pending

@@ -11,7 +11,7 @@ from tests.support.subprocesses import run_python
 CALLS = """
 import gc, os, sys
 import bitnexus
-from bitnexus import DeclinedError, Ledger, NotFoundError, UnavailableError
+from bitnexus import Ledger
 
 url, token, nowhere, ada, shop, hold, key = sys.argv[1:]
 
@@ -19,7 +19,6 @@ class Job:
     def __init__(self):
         self.ledger = Ledger(url, token=token)
         self.unreachable = Ledger(nowhere, timeout_s=0.01)
-        self.errors = DeclinedError, NotFoundError, UnavailableError
         self.names, self.write = (ada, shop, hold), os.write
         bitnexus.node.client.tracing.SLOW_CALL_S = 0
 
@@ -40,7 +39,9 @@ class Job:
         ledger.members()
         list(ledger.statement(ada))
         next(ledger.events(0))
-        for error, call in zip(self.errors, (
+        assert 2 == len(bitnexus.split("1.00", [1, 1], 2))
+        errors = bitnexus.DeclinedError, bitnexus.NotFoundError, bitnexus.UnavailableError
+        for error, call in zip(errors, (
             lambda: ledger.transfer(ada, shop, "1000", "EUR"),
             lambda: ledger.account("nobody"),
             lambda: self.unreachable.account(ada),
