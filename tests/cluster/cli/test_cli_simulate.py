@@ -101,6 +101,8 @@ def test_a_minimized_report_names_only_the_faults_in_its_trace(tmp_path, monkeyp
         command = f"simulate --seeds {seed} --profile chaos --json --trace-dir {directory}"
         done = CliRunner().invoke(app, shlex.split(command))
         document = json.loads(done.stdout)
+        if not document["violations"]:
+            return False
         (trace,) = directory.iterdir()
         traced = set(re.findall(r"FAULT ([^:\n]+)", trace.read_text()))
         named = document["shrunk"]["faults"]
