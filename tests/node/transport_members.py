@@ -37,8 +37,15 @@ async def turn():
 
 
 def open_descriptors():
-    """Every file descriptor of this process."""
-    return set(Path("/proc/self/fd").iterdir())
+    """Every file descriptor of this process, with its target, because numbers are reused.
+
+    Compare with `<=`, because the garbage collector can close the descriptors of earlier tests.
+    """
+    descriptors = set()
+    for path in Path("/proc/self/fd").iterdir():
+        with suppress(FileNotFoundError):  # the listing's own descriptor is already closed
+            descriptors.add((path.name, path.readlink()))
+    return descriptors
 
 
 class Member:

@@ -173,7 +173,7 @@ async def test_an_address_in_use_is_one_clear_error(members):
     assert f"cannot listen for peers on {first.address}: Address already in use" == str(
         raised.value
     )
-    assert before == open_descriptors()
+    assert open_descriptors() <= before
 
 
 @pytest.mark.asyncio
@@ -204,7 +204,7 @@ async def test_closing_releases_every_descriptor(members):
         third.meet(first)
         await spin_until(lambda: first.transport.counters.refused_keys > 0)
     gc.collect()
-    assert before == open_descriptors()
+    assert open_descriptors() <= before
 
 
 @pytest.mark.asyncio

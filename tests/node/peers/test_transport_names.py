@@ -348,7 +348,7 @@ async def test_lookup_result_for_a_removed_peer_is_ignored(members, names):
     first.transport.set_peers({})
     names.release()
     await spin_until(lambda: first.transport._resolver._running == 0)
-    assert before == open_descriptors()
+    assert open_descriptors() <= before
     assert 0 == first.transport.counters.unusable
 
 
@@ -371,11 +371,11 @@ async def test_closing_leaves_no_lookup(members, names, waits):
     (peer,) = first.transport._peers.values()
     await soon(first.transport.close())
     assert peer.route._timer is None or peer.route._timer.cancelled()
-    assert before == open_descriptors()
+    assert open_descriptors() <= before
     assert {asyncio.current_task()} == asyncio.all_tasks()
     names.release()
     await spin_until(lambda: first.transport._resolver._running == 0)
-    assert before == open_descriptors()
+    assert open_descriptors() <= before
     assert asked == len(names.asked)
     assert unusable == first.transport.counters.unusable
 

@@ -172,5 +172,5 @@ async def test_failed_monitor_closes_its_socket(pipe, monkeypatch):
     before = open_descriptors()
     with pytest.raises(zmq.ZMQError, match="Address already in use"):
         Monitor(pipe.hub, pipe.receiver, zmq.EVENT_ALL, lambda _event: None)
-    await spin_until(lambda: before == open_descriptors())
+    await spin_until(lambda: open_descriptors() <= before)
     monitor.close()
