@@ -38,10 +38,6 @@ settings.load_profile("house")
 # Typer's runner rebuilds all commands on each call, which takes longer than most commands.
 typer.testing._get_command = cache(typer.testing._get_command)
 
-# httpcore tries to import this absent package several times per request, and each try would search
-# all of `sys.path`.
-sys.modules.setdefault("sniffio", None)
-
 # rich takes seconds to log a traceback with local variables. Nodes do not use it either.
 structlog.dev.ConsoleRenderer.get_active().exception_formatter = structlog.dev.plain_traceback
 
