@@ -44,8 +44,8 @@ _FORMATS: Final = {
 }
 """Descriptions that many fields share, each with a schema and a field that has it."""
 _MODELS: Final = {
-    "BatchRefusal": "Problem",
-    "DeclinedGroup": "Problem",
+    "ReceiptsProblem": "Problem",
+    "ResultsProblem": "Problem",
     "OperationResult": "Transfer",
     "TransferResult": "Transfer",
 }

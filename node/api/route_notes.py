@@ -56,8 +56,8 @@ ROUTE_NOTES: Final = {
     ),
     "transferBatch": (
         "One invalid transfer rejects the whole batch. A result with the `status` `failed` has no"
-        " outcome, and its `problem` gives the cause. If no transfer has an outcome because of"
-        " overload, a timeout or full disks, the response is that problem."
+        " outcome, and its `problem` gives the cause. The response is then an error that has the"
+        " `results`."
     ),
     "findTransfers": (
         "One request examines about 4,000 transfers, including transfers outside the token's scope."
@@ -75,10 +75,10 @@ ROUTE_NOTES: Final = {
         " record's id in `last`. This route also accepts the body of `/transaction-batches`."
     ),
     "recordBatch": (
-        "The batch is not atomic. If all records fail for the same reason, the response is a single"
-        " problem. A batch that has one id twice with different content is rejected with 422, and a"
-        " batch that relies on `Idempotency-Key` with 400. A batch with `if_last` or `signatures`"
-        " keeps its order, and has at most 2,000 records and 1 MiB."
+        "The batch is not atomic. If a record has no outcome, the response is an error with the"
+        " `receipts`. A batch that has one id twice with different content is rejected with 422,"
+        " and a batch that relies on `Idempotency-Key` with 400. A batch with `if_last` or"
+        " `signatures` keeps its order, and has at most 2,000 records and 1 MiB."
     ),
     "listTransactions": (
         "`from` and `to` apply to the block's time, and their cost does not depend on the length of"

@@ -81,10 +81,11 @@ class OperationResults(Shape, frozen=True, kw_only=True):
     dry_run: Annotated[bool, Meta(description="True if nothing was recorded")]
 
 
-class DeclinedGroup(Problem, frozen=True, kw_only=True, omit_defaults=True):
-    """A problem. For a declined group, it describes the cause and has each member's result."""
+class ResultsProblem(Problem, frozen=True, kw_only=True, omit_defaults=True):
+    """A problem. For a declined group, or a batch with failed items, it also has every result."""
 
     results: list[Annotated[Any, _LISTED]] = []  # noqa: RUF012 - msgspec copies it
+    dry_run: bool = False
 
 
 class BalancePoint(Shape, frozen=True, kw_only=True):

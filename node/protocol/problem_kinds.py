@@ -60,6 +60,7 @@ class ProblemKind(StrEnum):
     NO_SPACE = "no-space", 507, "Insufficient disk space"
     INTERNAL = "internal", 500, "Internal server error"
     UNKNOWN = "unknown", 503, "Outcome unknown"
+    PARTIAL_BATCH = "partial-batch", 503, "Only a part of the batch is recorded"
     UNAVAILABLE = "unavailable", 503, "Node unavailable"
     NO_LEADER = "no-leader", 503, "No leader responded in time"
     NO_MAJORITY = "no-majority", 503, "Too few voters signed"

@@ -156,10 +156,10 @@ class BatchAnswer(Shape, frozen=True, kw_only=True):
     receipts: list[Annotated[Any, _OUTCOME]]
 
 
-class BatchRefusal(Problem, frozen=True, kw_only=True, omit_defaults=True):
-    """The response body that is sent if all transactions of a batch fail for the same reason."""
+class ReceiptsProblem(Problem, frozen=True, kw_only=True, omit_defaults=True):
+    """A problem. If records of a batch have failed, it also has the outcome of each record."""
 
-    receipts: list[Problem] = []  # noqa: RUF012 - msgspec copies it
+    receipts: list[Annotated[Any, _OUTCOME]] = []  # noqa: RUF012 - msgspec copies it
 
 
 class RecordedTransaction(Shape, frozen=True, kw_only=True, omit_defaults=True):

@@ -10,7 +10,7 @@
 import { useLayoutEffect, useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { InputError } from "./amount_input.js";
-import { Problem, fetchJson, isTransient } from "./api.js";
+import { fetchJson, isTransient } from "./api.js";
 import { ErrorNote, Note, useAction } from "./components.js";
 import { useQuery } from "./query.js";
 import { Decline } from "./declines.js";
@@ -77,7 +77,6 @@ function useSender(key, onRecorded) {
 async function decide(operation, isDryRun) {
   const body = JSON.stringify({ operations: [operation], dry_run: isDryRun });
   const { results: [result] } = await fetchJson("api/v1/ledger/operations", { body, timeoutMs: TIMEOUT_MS });
-  if (result.status === "failed") throw new Problem(result.problem.status, result.problem.detail, result.problem);
   return result;
 }
 

@@ -175,8 +175,9 @@ async def send_operations(books, *operations, token="admin", **options):  # noqa
 
 
 def statuses(response):
-    assert response.status_code == 200, response.text
+    results = response.json()["results"]
+    assert response.is_error == any("problem" in one for one in results), response.text
     return [
         one["problem"]["type"].rpartition(":")[2] if "problem" in one else one["status"]
-        for one in response.json()["results"]
+        for one in results
     ]

@@ -35,8 +35,8 @@ from bitnexus.node.api.handlers.pipeline import (
     refuse_slowly_while_full,
 )
 from bitnexus.node.api.handlers.reads import read_id, slot
-from bitnexus.node.api.handlers.submit import refused_batch
 from bitnexus.node.api.handlers.write_path import Results, WriteCall, read_after
+from bitnexus.node.api.messages.batch_replies import batch_problem, list_reply
 from bitnexus.node.api.messages.fast_responses import posted_bodies
 from bitnexus.node.api.messages.problems import (
     error_problem,
@@ -44,7 +44,7 @@ from bitnexus.node.api.messages.problems import (
     problem_reply,
     refusal_problem,
 )
-from bitnexus.node.api.messages.reply import PROBLEM_JSON, Reply
+from bitnexus.node.api.messages.reply import Reply
 from bitnexus.node.books.account_views import (
     Recorded,
     Scope,
@@ -60,6 +60,7 @@ from bitnexus.node.protocol.input.operation_lists import items_of
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import Decided, Outcome, Refusal, RefusalReason
 from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
+from bitnexus.node.protocol.shapes import Problem
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.writes.list_results import explain_decline, recorded_decline
 
@@ -104,10 +105,6 @@ async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
     members = (await _read_list(api, request, read_batch)).members
     call = WriteCall(api, request, "transfers")
     outcomes = await call.record(members)
-    refusals = [outcome for outcome in outcomes if type(outcome) is Refusal]
-    reasons = {one.reason for one in refusals} if len(refusals) == len(outcomes) else ()
-    if len(reasons) == 1 and RefusalReason.CONFLICT not in reasons:
-        return refused_batch(list(map(refusal_problem, refusals)))
     return _list_reply(members, await call.render(members, outcomes, _batch_result))
 
 
@@ -126,14 +123,13 @@ async def record_operations(api: ApiContext, request: ApiRequest) -> Reply:
             if decode_stored(outcome.decision).verdict not in _NO_CAUSE:
                 cause = Recorded.of(outcome).decision
                 problem = error_problem(await explain_decline(api.node, cause, scope))
-                reply = _list_reply(members, results, b"," + encode_exact(problem)[1:-1])
-                return Reply(problem.status, reply.body, PROBLEM_JSON)
+                return _list_reply(members, results, is_dry_run=False, decline=problem)
     else:
         results = await call.record_each(members)
     request.trace.has_denied_item = any(
         not isinstance(one, bytes) and one.status == HTTPStatus.FORBIDDEN for one in results
     )
-    return _list_reply(members, results, b',"dry_run":' + encode_exact(read.is_dry_run))
+    return _list_reply(members, results, is_dry_run=read.is_dry_run)
 
 
 def _admit(kind: str, node: Node, requests: Requests) -> list[Requested | None]:
@@ -268,7 +264,14 @@ def _require_ids(members: Sequence[Requested], advice: str = "") -> None:
             raise fault_error(ProblemKind.INVALID_CONTENT, f"{member.path}.id", detail + advice)
 
 
-def _list_reply(members: Sequence[Requested], results: Results, more: bytes = b"") -> Reply:
+def _list_reply(
+    members: Sequence[Requested],
+    results: Results,
+    *,
+    is_dry_run: bool | None = None,
+    decline: Problem | None = None,
+) -> Reply:
+    """`is_dry_run` is None for a route without dry runs. `decline` is that of an atomic group."""
     texts = []
     for member, result in zip(members, results, strict=True):
         if isinstance(result, bytes):
@@ -277,7 +280,10 @@ def _list_reply(members: Sequence[Requested], results: Results, more: bytes = b"
         text = uuid_text(transaction_id(member.raw))
         failed = FailedTransfer(id=text, status="failed", problem=replace(result, id=text))
         texts.append(encode_exact(failed))
-    return Reply(_OK, b'{"results":[%b]%b}' % (b",".join(texts), more))
+    more = b"" if is_dry_run is None else b',"dry_run":' + encode_exact(is_dry_run)
+    failures = [result for result in results if isinstance(result, Problem)]
+    problem = decline or batch_problem(failures, len(results), is_dry_run=bool(is_dry_run))
+    return list_reply(_OK, b'{"results":[%b]%b}' % (b",".join(texts), more), problem)
 
 
 async def _batch_result(_node: Node, recorded: Recorded, scope: Scope) -> object:

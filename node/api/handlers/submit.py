@@ -21,6 +21,7 @@ from bitnexus.node.api.handlers.pipeline import (
     refuse_slowly_while_full,
     submit,
 )
+from bitnexus.node.api.messages.batch_replies import batch_problem, list_reply
 from bitnexus.node.api.messages.problems import (
     ProblemError,
     error_problem,
@@ -29,15 +30,16 @@ from bitnexus.node.api.messages.problems import (
     refusal_problem,
 )
 from bitnexus.node.api.messages.query import ChoiceParam
-from bitnexus.node.api.messages.reply import Reply, json_reply
+from bitnexus.node.api.messages.reply import Reply, encode_json, json_reply
 from bitnexus.node.api.messages.serializers import receipt_bodies, receipts_body
 from bitnexus.node.books.account_views import decline_error
+from bitnexus.node.protocol.account_shapes import decline_of
 from bitnexus.node.protocol.input.rules import check_deferred_errors
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_text
 from bitnexus.node.protocol.outcomes import Accepted, Decided, NodeReceipt, Outcome, Wait
 from bitnexus.node.protocol.problem_kinds import ProblemKind, fault_error
 from bitnexus.node.protocol.receipts import receipt_shape
-from bitnexus.node.protocol.shapes import BatchAnswer, BatchRefusal, Pending, Problem, Receipt
+from bitnexus.node.protocol.shapes import BatchAnswer, Pending, Problem, Receipt
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.writes.required_format import require_format_of
 
@@ -141,37 +143,16 @@ def _single_reply(outcome: Outcome) -> Reply:
 
 
 def _batch_reply(outcomes: Sequence[Outcome]) -> Reply:
-    """Build a batch's response: 201 or 202 if no transaction failed, otherwise 207.
-
-    If all transactions failed for the same reason, respond with that problem and list each
-    transaction's problem.
-    """
+    """Build a batch's response. A success is 207 if a record is declined, or else 201 or 202."""
     if _are_receipts(outcomes):
         return Reply(_CREATED, receipts_body(outcomes))
     entries = [_outcome_shape(outcome) for outcome in outcomes]
     problems = [entry for entry in entries if isinstance(entry, Problem)]
-    if not problems:
-        is_pending = any(isinstance(outcome, Accepted) for outcome in outcomes)
-        return json_reply(_ACCEPTED if is_pending else _CREATED, BatchAnswer(receipts=entries))
-    if len(problems) == len(outcomes) and len({problem.type for problem in problems}) == 1:
-        return refused_batch(problems)
-    return json_reply(_MULTI_STATUS, BatchAnswer(receipts=entries))
-
-
-def refused_batch(problems: list[Problem]) -> Reply:
-    """Build the response to a batch whose transactions all failed with one type of problem."""
-    first = problems[0]
-    detail = f"all {len(problems)} transactions failed; the first error: {first.detail}"
-    return problem_reply(
-        BatchRefusal(
-            type=first.type,
-            title=first.title,
-            status=first.status,
-            detail=detail,
-            retry_after_s=first.retry_after_s,
-            receipts=problems,
-        )
-    )
+    failures = [problem for problem in problems if decline_of(problem) is None]
+    is_pending = any(isinstance(outcome, Accepted) for outcome in outcomes)
+    status = _MULTI_STATUS if problems else _ACCEPTED if is_pending else _CREATED
+    problem = batch_problem(failures, len(entries), is_dry_run=False)
+    return list_reply(status, encode_json(BatchAnswer(receipts=entries)), problem)
 
 
 def _outcome_shape(outcome: Outcome) -> Receipt | Pending | Problem:

@@ -24,9 +24,9 @@ async def test_conflict_in_a_batch_is_reported_as_on_the_old_route(stage):
     response = await stage.http.post(BATCHES, json=batch)
 
     conflict, receipt = response.json()["receipts"]
-    assert (207, 409, 2) == (response.status_code, conflict["status"], receipt["index"])
+    assert (503, 409, 2) == (response.status_code, conflict["status"], receipt["index"])
     retry = await stage.http.post(TRANSACTIONS, json=batch)
-    assert (207, response.json()) == (retry.status_code, retry.json())
+    assert (503, response.json()) == (retry.status_code, retry.json())
 
 
 async def test_batch_may_be_larger_than_other_request_bodies(stage):

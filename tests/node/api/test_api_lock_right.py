@@ -47,7 +47,7 @@ async def post(cluster, at, form, *days, **query):
         "dry run": ("operations", {"operations": listed, "dry_run": True}),
     }[form]
     response = await cluster.send(at, "closer", "POST", f"/api/v1/ledger/{path}", body, **query)
-    if response.status_code != 200:
+    if "results" not in response.json():
         return response.status_code
     return response.json()["results"][-1].get("problem", {"status": 201})["status"]
 

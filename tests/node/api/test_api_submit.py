@@ -153,15 +153,14 @@ async def test_a_refusal_has_its_status_and_says_when_to_retry(
 
 @pytest.mark.asyncio
 async def test_a_batch_of_which_some_are_refused(stage):
-    """207 with a receipt or a problem each, in the order sent."""
+    """An error with a receipt or a problem each, in the order sent."""
     refuse(stage, "mallory", RefusalReason.CONFLICT, None)
     refuse(stage, "trudy", RefusalReason.QUEUE_FULL, None)
     response = await stage.post(batch_body(transaction("mallory"), transaction("alice")))
-    assert (207, "application/json") == (response.status_code, response.headers["content-type"])
-    first, second = response.json()["receipts"]
+    first, second = problem_of(response, 503, "partial-batch")["receipts"]
     assert (409, 1) == (first["status"], second["index"])
     response = await stage.post(batch_body(transaction("mallory"), transaction("trudy")))
-    assert 207 == response.status_code
+    assert 429 == response.status_code
     assert [409, 429] == [one["status"] for one in response.json()["receipts"]]
 
 

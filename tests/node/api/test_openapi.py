@@ -89,7 +89,7 @@ CALLS = [
     ("POST", TRANSACTIONS, TRANSACTIONS, GOOD.replace(b"alice", b"mallory"), 409),
     ("POST", BATCHES, BATCHES, b'{"transactions":[%s]}' % GOOD, 201),
     ("POST", BATCHES, BATCHES + "?wait=accepted", b'{"transactions":[%s]}' % GOOD, 202),
-    ("POST", BATCHES, BATCHES, BATCH, 207),
+    ("POST", BATCHES, BATCHES, BATCH, 503),
     ("POST", BATCHES, BATCHES, b"{", 400),
     ("POST", BATCHES, BATCHES, REFUSED, 409),
     ("POST", BATCHES, BATCHES, GOOD, 422),
