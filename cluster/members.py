@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from bitnexus.cluster.calls import open_client
+from bitnexus.cluster.calls import open_member_client
 from bitnexus.cluster.files import reading
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.client.errors import LedgerClientError
@@ -52,8 +52,8 @@ async def leaders_view(
     for member in sorted(members or first.members, key=lambda one: one.name != first.leader):
         address = url_of(member.http, scheme_from=url)
         with suppress(LedgerClientError):
-            async with open_client(
-                [address], timeout_s=LEADER_POLL_TIMEOUT_S, cluster_id=first.cluster_id
+            async with open_member_client(
+                address, timeout_s=LEADER_POLL_TIMEOUT_S, cluster_id=first.cluster_id
             ) as own:
                 views.append(await own.cluster())
         if views[-1].leader == views[-1].node:

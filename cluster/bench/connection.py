@@ -29,15 +29,14 @@ def make_get(url: str) -> bytes:
     return f"GET {target} HTTP/1.1\r\nHost: {parts.netloc}\r\n\r\n".encode("ascii")
 
 
-def make_post(url: str, body: bytes, *, token: str = "") -> bytes:
+def make_post(url: str, body: bytes) -> bytes:
     parts = urlsplit(url)
     target = parts.path + (f"?{parts.query}" if parts.query else "")
     head = (
         f"POST {target} HTTP/1.1\r\nHost: {parts.netloc}\r\n"
         f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n"
     )
-    authorization = f"Authorization: Bearer {token}\r\n" if token else ""
-    return f"{head}{authorization}\r\n".encode("ascii") + body
+    return f"{head}\r\n".encode("ascii") + body
 
 
 def split_response(data: bytes | bytearray) -> tuple[Response, int] | None:

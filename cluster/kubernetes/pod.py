@@ -5,7 +5,6 @@ import http.client
 import json
 import os
 import shutil
-import ssl
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
@@ -20,6 +19,7 @@ from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.kubernetes.messages import CLAIM_FILE, Claim
 from bitnexus.cluster.new.node import Introduction, NewNode, init_node
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config, read_toml
+from bitnexus.node.protocol.outgoing import cluster_context
 from bitnexus.node.system.files.directory_sync import sync_directory
 from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.storage.paths import exists
@@ -211,9 +211,7 @@ class Pod:
         claim = f"volume-{self.name}"
         path = f"/api/v1/namespaces/{self.release.namespace}/persistentvolumeclaims/{claim}"
         token = (self.api_dir / "token").read_text(encoding="ascii").strip()
-        # Python's default context is strict since 3.13, and rejects the CAs of older clusters.
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.load_verify_locations(self.api_dir / "ca.crt")
+        context = cluster_context(self.api_dir / "ca.crt")
         host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ["KUBERNETES_SERVICE_PORT"]
         server = http.client.HTTPSConnection(
             host, int(port), timeout=_API_TIMEOUT_S, context=context

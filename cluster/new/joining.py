@@ -25,13 +25,13 @@ from bitnexus.node.client.environment import TOKEN_VARIABLE
 from bitnexus.node.config import GENESIS_FILE, join_address, split_address
 from bitnexus.node.protocol.access_file import AccessFile
 from bitnexus.node.protocol.outcomes import MemberState
+from bitnexus.node.protocol.outgoing import TRUST_VARIABLE
 from bitnexus.storage.paths import exists
 
 SILENCE_WAIT_S: Final = 5.0
 """The time within which the cluster reports a member that has just failed as silent."""
 _POLL_S: Final = 0.5
 _REQUEST_TIMEOUT_S: Final = 5.0
-_TRUST_VARIABLE: Final = "SSL_CERT_FILE"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -159,7 +159,7 @@ def _ask_with(
 @contextmanager
 def _as_administrator(directory: Path, token: str) -> Iterator[None]:
     """Temporarily set the token and CA variables as the cluster's client.sh does."""
-    ours = {TOKEN_VARIABLE: token, _TRUST_VARIABLE: str(directory / CA_FILE)}
+    ours = {TOKEN_VARIABLE: token, TRUST_VARIABLE: str(directory / CA_FILE)}
     before = {name: os.environ.get(name) for name in ours}
     os.environ.update(ours)
     try:

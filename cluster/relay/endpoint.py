@@ -20,6 +20,7 @@ import httpx
 
 from bitnexus.node.client.policy.messages import ReadError
 from bitnexus.node.client.transport.http11 import READ_BYTES, Connection
+from bitnexus.node.protocol.outgoing import check_secret_transport, public_context
 
 REQUEST_TIMEOUT_S: Final = 30.0
 _MAX_TIMEOUT_S: Final = 240.0
@@ -53,13 +54,16 @@ class Endpoint:
     """A receiver's URL and the connection to it. Either URL may contain a user and a password."""
 
     def __init__(self, url: httpx.URL, proxy: httpx.URL | None = None) -> None:
+        """Raise PlainHttpError if a password would be exposed on any hop."""
+        if url.userinfo:
+            check_secret_transport(url.scheme, url.host)
+        if proxy is not None and (proxy.userinfo or (url.userinfo and url.scheme == "http")):
+            check_secret_transport(proxy.scheme, proxy.host)
         self._url = url
         self._proxy = proxy
         self._timeout_s = REQUEST_TIMEOUT_S
         """It doubles after each timeout, because a slow receiver would otherwise never finish."""
-        # SSL_CERT_FILE usually names only the cluster's CA, so the public CAs are trusted too.
-        self._tls = httpx.create_ssl_context(trust_env=False)
-        self._tls.load_default_certs()
+        self._tls = public_context()
         self._tls.set_alpn_protocols(["http/1.1"])
         self._connection: _Connection | None = None
         self._target = url.raw_path.decode()

@@ -9,8 +9,6 @@ NODES_VARIABLE: Final = "BITNEXUS_NODES"
 TOKEN_VARIABLE: Final = "BITNEXUS_TOKEN"  # noqa: S105 - the name of a variable
 CLUSTER_ID_VARIABLE: Final = "BITNEXUS_CLUSTER_ID"
 INCARNATION_VARIABLE: Final = "BITNEXUS_INCARNATION"
-INSECURE_HTTP_VARIABLE: Final = "BITNEXUS_INSECURE_HTTP"
-_LOOPBACK: Final = r"localhost|::1|127(\.[0-9]+){3}"
 
 
 def split_urls(text: str) -> list[str]:
@@ -37,15 +35,6 @@ def clear_pins() -> None:
     """Unset the pinned ids and the token, for a command that uses only its own new cluster."""
     for name in (CLUSTER_ID_VARIABLE, INCARNATION_VARIABLE, TOKEN_VARIABLE):
         os.environ.pop(name, None)
-
-
-def check_plain_http(host: str) -> None:
-    """Raise ValueError unless credentials may be sent to `host` without TLS."""
-    if os.environ.get(INSECURE_HTTP_VARIABLE) != "1" and not re.fullmatch(_LOOPBACK, host):
-        raise ValueError(
-            f"plain HTTP would expose the token or the password on its way to {host}. Use https, "
-            f"or set {INSECURE_HTTP_VARIABLE}=1 if the network encrypts all traffic"
-        )
 
 
 def check_token(token: str, *, source: str = "token") -> None:

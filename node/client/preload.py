@@ -23,12 +23,13 @@ _PACKAGES: Final = (
     "bitnexus.node.protocol.",
 )
 _ASYNCIO_NAMES: Final = frozenset({"asyncio", "AsyncioDriver"})
+_SERVER_NAMES: Final = frozenset({"httpx"})
 _OPENTELEMETRY_NAMES: Final = frozenset({"context", "propagate", "trace"})
 
 
 def preload(*, is_blocking: bool) -> None:
     """Import all that a client's calls need, with OpenTelemetry only if the application uses it."""
-    unused = _ASYNCIO_NAMES if is_blocking else frozenset()
+    unused = _SERVER_NAMES | _ASYNCIO_NAMES if is_blocking else _SERVER_NAMES
     _resolve_all(unused if OPENTELEMETRY in sys.modules else unused | _OPENTELEMETRY_NAMES)
 
 

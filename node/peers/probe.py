@@ -5,6 +5,12 @@ from contextlib import closing
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Final, NamedTuple
 
+from bitnexus.node.protocol.outgoing import (
+    PlainHttpError,
+    check_secret_transport,
+    unverified_context,
+)
+
 MAX_BODY_BYTES: Final = 1 << 20
 
 
@@ -35,13 +41,13 @@ def probe(
     headers = {} if token is None else {"authorization": f"Bearer {token}"}
     try:
         if scheme == "https":
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
             connection: HTTPConnection = HTTPSConnection(
-                address, timeout=timeout_s, context=context
+                address, timeout=timeout_s, context=unverified_context()
             )
         else:
             connection = HTTPConnection(address, timeout=timeout_s)
+        if token is not None:
+            check_secret_transport(scheme, connection.host)
         with closing(connection):
             connection.connect()
             if certificate is not None:
@@ -55,5 +61,6 @@ def probe(
                 body = memoryview(bytearray(max_bytes))
                 size_bytes = response.readinto(body)
                 return ProbeResponse(response.status, challenge, bytes(body[:size_bytes]))
-    except (HTTPException, UnicodeError) as error:  # the resolver rejects a host like "10.0.0..5"
+    # The resolver raises UnicodeError for a host like "10.0.0..5".
+    except (HTTPException, PlainHttpError, UnicodeError) as error:
         raise OSError(str(error) or type(error).__name__) from error

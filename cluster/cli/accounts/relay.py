@@ -22,6 +22,7 @@ from bitnexus.cluster.relay.webhooks import (
 )
 from bitnexus.node.client.errors import PositionError
 from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.outgoing import PlainHttpError
 from bitnexus.node.system.aio.hangup import on_hangup
 from bitnexus.node.system.files.folder_lock import DataFolderInUseError, DirectoryLock
 
@@ -69,9 +70,11 @@ def relay_command(
     with exit_on(ValueError, code=ExitCode.USAGE, prefix=f"{PROXY_VARIABLE} "):
         proxy_url = os.environ.get(PROXY_VARIABLE)
         proxy = parse_url(proxy_url, "http://proxy.example:3128") if proxy_url else None
+    with exit_on(PlainHttpError, code=ExitCode.USAGE):
+        sender = WebhookSender(target, secrets, warn, proxy)
 
     async def work(ledger: LedgerClient) -> None:
-        async with aclosing(WebhookSender(target, secrets, warn, proxy)) as sender:
+        async with aclosing(sender):
             with reading(position_file, _INVALID_FILE):
                 relay = Relay(ledger, sender, position_file, from_index=from_index, prefix=prefix)
             await _run(relay, options)

@@ -18,7 +18,7 @@ import typer
 lazy from rich.live import Live
 lazy from rich.text import Text
 
-from bitnexus.cluster.calls import open_client
+from bitnexus.cluster.calls import NotContactedError, open_member_client
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.errors import (
     CommandError,
@@ -150,7 +150,11 @@ class StatusSnapshot:
         line = f"cluster {best.name} ({best.cluster_id[:16]}): {leader}"
         if (verdict := self._verdict()) is None:
             return line
-        absent = [one for one in best.members if one.name not in self.own]
+        absent = [
+            one
+            for one in best.members
+            if one.name not in self.own and not isinstance(self._error(one.http), NotContactedError)
+        ]
         if absent and verdict.state == "healthy":
             if all(isinstance(self._error(one.http), NotReadyError) for one in absent):
                 states = (f"{one.name} is {_unready_role(one)}" for one in absent)
@@ -267,6 +271,8 @@ def status_command(
     lists the URLs of each incarnation in `histories`. Otherwise it exits with 13 if there is no
     leader, and with 11 if a member reports CORRUPT, ROLLEDBACK or INDEXAHEAD.
 
+    A member that would receive the token over plain HTTP is shown as "not contacted".
+
     A running node that cannot check the token yet is shown as "joining" or "not ready", with the
     progress that the leader knows. In --json, it has that `role`, and `reachable` is false.
 
@@ -333,6 +339,8 @@ def _absence(error: LedgerClientError | str) -> str:
         return "access denied"
     if isinstance(error, CertificateError):
         return "bad certificate"
+    if isinstance(error, NotContactedError):
+        return "not contacted"
     return "no response" if isinstance(error, SilentError) else "unreachable"
 
 
@@ -409,6 +417,8 @@ def _no_view(urls: Sequence[str], errors: dict[str, LedgerClientError]) -> Comma
     A refused token and another incarnation take precedence. Another cluster counts as no response.
     """
     for error in errors.values():
+        if isinstance(error, NotContactedError):
+            return CommandError(str(error), ExitCode.USAGE)
         if isinstance(error, AccessError) or (
             isinstance(error, ClusterMismatchError)
             and error.problem.type.endswith(ProblemKind.INCARNATION_MISMATCH)
@@ -459,7 +469,7 @@ async def _ask(
     """Return a node's status, or None after storing the failure in `errors`."""
     address = url.partition("://")[2]
     try:
-        async with open_client([url], timeout_s=timeout_s) as ledger:
+        async with open_member_client(url, timeout_s=timeout_s) as ledger:
             if failure := await _probe_failure(url, timeout_s=timeout_s / SILENT_SHARE):
                 # The node may be starting. This error remains if the retries are cancelled.
                 errors[address] = failure

@@ -17,7 +17,6 @@ from bitnexus.consensus.membership.rules import TRANSIENT_REFUSALS
 from bitnexus.node.client import errors
 from bitnexus.node.client.calls.arguments import checking_arguments, moment_text, path_segment
 from bitnexus.node.client.calls.session import Session
-from bitnexus.node.client.environment import check_plain_http
 from bitnexus.node.client.errors import ProtocolError, UnknownChangeFateError, UsageError
 from bitnexus.node.client.policy import failover, outcomes
 from bitnexus.node.client.policy.failover import Attempt, Call, Effect, Failure
@@ -26,6 +25,7 @@ from bitnexus.node.client.policy.urls import origin_of
 from bitnexus.node.client.transport.http_transport import HttpTransport
 from bitnexus.node.protocol import token_types
 from bitnexus.node.protocol.input.texts import plain_text
+from bitnexus.node.protocol.outgoing import check_secret_transport
 from bitnexus.node.protocol.problem_kinds import ProblemKind
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX, TOKENS_PATH, TokensChanged, digest_of
 
@@ -128,9 +128,10 @@ async def _follow(http: HttpTransport, request: Request, attempt: Attempt, call:
         if response.status_code != _REDIRECT or (moves := moves + 1) > MAX_MOVES:
             return response
         attempt.effect, attempt.url = Effect.NOT_SENT, _location(response, request)
-        if http.has_token and (leader := origin_of(attempt.url)).scheme == "http":
+        if http.has_token:
+            leader = origin_of(attempt.url)
             with checking_arguments(f"{response.host} redirected to the leader: "):
-                check_plain_http(leader.host)
+                check_secret_transport(leader.scheme, leader.host)
 
 
 def _failure_in(response: Response) -> Failure | None:

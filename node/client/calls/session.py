@@ -19,6 +19,7 @@ from bitnexus.node.client.tracing import traced
 from bitnexus.node.client.transport.connector import Connector, Driver, TrustStore
 from bitnexus.node.client.transport.http_transport import HttpTransport, Transport
 from bitnexus.node.protocol.input.identifiers import HashLike
+from bitnexus.node.protocol.outgoing import check_secret_transport
 from bitnexus.node.protocol.shapes import Cluster
 
 
@@ -136,8 +137,8 @@ def configured_transport(
     elif not any(origin.user for origin in origins) and (token := environment.environment_token()):
         environment.check_token(token, source=environment.TOKEN_VARIABLE)
     for origin in origins:
-        if origin.scheme == "http" and (token or origin.user):
-            environment.check_plain_http(origin.host)
+        if token or origin.user:
+            check_secret_transport(origin.scheme, origin.host)
     tls = TrustStore(ca_file) if any(origin.scheme == "https" for origin in origins) else None
     connect = Connector(driver, tls).connect
     return HttpTransport(urls, driver, connect, pin, token=token, audit=audit)

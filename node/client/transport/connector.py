@@ -21,6 +21,7 @@ from bitnexus.node.client.policy.messages import ConnectError
 from bitnexus.node.client.policy.urls import origin_of
 from bitnexus.node.client.transport.http11 import Stream
 from bitnexus.node.protocol.input.texts import plain_text
+from bitnexus.node.protocol.outgoing import TRUST_VARIABLE, cluster_context
 
 MAX_IN_FLIGHT: Final = 100
 """The limit on a client's concurrent reads, and the separate limit on its concurrent writes."""
@@ -28,7 +29,6 @@ NEXT_ADDRESS_S: Final = 0.25
 """The Happy Eyeballs delay before the next address of a host is tried (RFC 8305)."""
 SHARED_S: Final = 1.0
 """Connections share an unanswered lookup for this long, which limits a hanging name's threads."""
-TRUST_VARIABLE: Final = "SSL_CERT_FILE"
 _BYTES_ACKED: Final = slice(120, 128)
 """The position of `tcpi_bytes_acked` in Linux's `struct tcp_info`."""
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
@@ -77,7 +77,7 @@ class TrustStore:
         self._path = Path(plain_text(os.fspath(name))).absolute() if name else None
         self._reloaded: bytes | None = None
         try:
-            self.context = _create_context(name)
+            self.context = cluster_context(name)
         except OSError as error:
             named_by = "ca_file" if ca_file else TRUST_VARIABLE
             raise ValueError(f"{named_by}: {name}: {error.strerror}") from error
@@ -89,20 +89,8 @@ class TrustStore:
             if self._path is None or not self._path.is_file():
                 return
             if (content := self._path.read_bytes()) != self._reloaded:
-                self.context = _create_context(self._path)
+                self.context = cluster_context(self._path)
                 self._reloaded = content
-
-
-def _create_context(ca_file: str | Path | None) -> ssl.SSLContext:
-    """Return a context that verifies the chain and the host name. Raises OSError.
-
-    A running cluster may have a private CA without an extension that RFC 5280 requires, such as
-    keyUsage. Only the system's CAs must therefore pass OpenSSL's strict checks of form.
-    """
-    context = ssl.create_default_context(cafile=ca_file)
-    if ca_file is not None:
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    return context
 
 
 class _Lookup:

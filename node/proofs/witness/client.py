@@ -14,6 +14,7 @@ from bitnexus.node.config import NODE_FILE, ConfigError, NodeConfig
 from bitnexus.node.proofs.cosignatures import MAX_WITNESSES, VerifierKey, parse_vkey
 from bitnexus.node.proofs.witness.protocol import ADD_CHECKPOINT
 from bitnexus.node.protocol.input.signing import FileSigner
+from bitnexus.node.protocol.outgoing import public_context
 lazy from bitnexus.node.proofs.witness.messages import Message
 
 TIMEOUT_S: Final = 10.0
@@ -101,5 +102,5 @@ def _parse(entry: str) -> WitnessClient:
         raise ValueError(f"{vkey!r} {error}") from None
     url = urlsplit(address.rstrip("/"))
     if url.scheme == "https":
-        return WitnessClient(key, url, url.port or 443, ssl.create_default_context())
+        return WitnessClient(key, url, url.port or 443, public_context())
     return WitnessClient(key, url, url.port or 80, None)

@@ -18,11 +18,17 @@ from urllib.parse import urlsplit
 from obstore.exceptions import AlreadyExistsError, BaseError, PermissionDeniedError
 from obstore.store import S3Store
 
+from bitnexus.node.protocol.outgoing import (
+    TRUST_VARIABLE,
+    PlainHttpError,
+    check_secret_transport,
+    public_certificates,
+)
 from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
 from bitnexus.node.recovery.repository.objects import MAX_OBJECT_BYTES
 
 if TYPE_CHECKING:
-    from obstore.store import RetryConfig  # exists only in the stubs
+    from obstore.store import ClientConfig, RetryConfig  # exist only in the stubs
 
 RETRIES: Final[RetryConfig] = {
     "max_retries": 10,
@@ -55,19 +61,13 @@ class S3Objects:
     def __init__(self, location: str, *, bucket: str, prefix: str) -> None:
         self._location = location
         _clean_environment(location)
-        endpoint = next(filter(None, map(os.environ.get, _ENDPOINT_VARIABLES)), None)
-        is_plain = endpoint is not None and endpoint.startswith("http://")
         self._open = partial(
             S3Store,
             bucket,
             prefix=prefix or None,
             # Buckets with Object Lock require a checksum.
             checksum_algorithm="SHA256",
-            client_options={
-                "allow_http": is_plain,
-                "read_timeout": _REQUEST_TIMEOUT,
-                "timeout": _TOTAL_TIMEOUT,
-            },
+            client_options=_client_options(location),
         )
         with self._errors():
             self._store = self._open(retry_config=RETRIES)
@@ -185,6 +185,24 @@ class _Retries:
         backoff = RETRIES["backoff"]
         pause = min(2 ** (self._count - 1) * backoff["init_backoff"], backoff["max_backoff"])
         time.sleep(pause.total_seconds())
+
+
+def _client_options(location: str) -> ClientConfig:
+    """Apply the policy of outgoing connections. Raises RepositoryUnavailableError.
+
+    A signed request does not contain the secret key, but it does contain a session token.
+    """
+    endpoint = urlsplit(next(filter(None, map(os.environ.get, _ENDPOINT_VARIABLES)), "https://"))
+    if "AWS_SESSION_TOKEN" in os.environ:
+        try:
+            check_secret_transport(endpoint.scheme, endpoint.hostname or "")
+        except PlainHttpError as error:
+            raise RepositoryUnavailableError(f"{location}: AWS_SESSION_TOKEN: {error}") from error
+    options: ClientConfig = {"read_timeout": _REQUEST_TIMEOUT, "timeout": _TOTAL_TIMEOUT}
+    options["allow_http"] = endpoint.scheme == "http"
+    if TRUST_VARIABLE in os.environ:  # obstore would trust only that file
+        options["root_certificate"] = public_certificates()
+    return options
 
 
 def _clean_environment(location: str) -> None:

@@ -43,7 +43,7 @@ def test_command_names_the_variable(line, monkeypatch):
 
 @pytest.mark.asyncio
 async def test_redirect_to_the_leader_needs_tls_or_loopback_too(monkeypatch):
-    monkeypatch.setattr("bitnexus.node.client.environment._LOOPBACK", r"127\.0\.0\.1")
+    monkeypatch.setattr("bitnexus.node.protocol.outgoing._LOOPBACK", r"127\.0\.0\.1")
     async with ScriptedNode() as leader:
         remote = leader.url.replace("127.0.0.1", "localhost")  # stands for another host
         redirect = Answer(307, b"", {"location": f"{remote}/api/v1/cluster/members/node2"})
