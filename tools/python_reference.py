@@ -34,9 +34,9 @@ _NAME: Final = re.compile(r"(?<![\w.'])[A-Z]\w+")
 _NODE_MEMBERS: Final = (
     "account accounts administration alarms applied_index atomic batch block "
     "capture chain_format cluster_id commit_index config entries failed find_transfers "
-    "follow_ups get_group get_transfer history incarnations increase lock_period open_account "
-    "period_locks receipt_status record_transaction reverse status stop submit transfer "
-    "transfers trial_balance update_account users void"
+    "follow_ups get_accounts get_group get_transfer history incarnations increase "
+    "lock_period open_account period_locks receipt_status record_transaction reverse status "
+    "stop submit transfer transfers trial_balance update_account users void"
 )
 """The public members of `Node`. Its other members serve the HTTP handlers."""
 
@@ -119,11 +119,12 @@ def _is_handwritten(function: FunctionType) -> bool:
 
 def _attributes(kind: type, schema_texts: Collection[str]) -> Iterator[str]:
     """Yield the list of a class's fields and properties."""
+    removed = {"removed_fields", *getattr(kind, "removed_fields", ())}
     fields = {
         name: (hint, note)
         for one in reversed(_own_classes(kind))
         for name, hint, note in _fields(one)
-        if _is_listed(kind, name)
+        if _is_listed(kind, name) and name not in removed
     }
     linked = {name for name, (_, note) in fields.items() if f"{note}." in schema_texts}
     if linked:

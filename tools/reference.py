@@ -96,7 +96,9 @@ def main() -> None:
 def _commands() -> Iterator[str]:
     (_, root), *commands = all_commands()
     options = {
-        " ".join(path): [_option(one) for one in command.params if "--json" not in one.opts]
+        " ".join(path): [
+            _option(one) for one in command.params if "--json" not in one.opts and not one.hidden
+        ]
         for path, command in commands
     }
     groups = {

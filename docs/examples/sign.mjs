@@ -27,34 +27,34 @@ function canonical(amount) {
   return fraction ? `${whole}.${fraction}` : whole;
 }
 
-/** Derives a transfer's id from the debited account and an idempotency key. */
-function idOfKey(account, key) {
-  const id = sha256(encode(["operation", "transfer", account, key])).subarray(0, 16);
+/** Hashes a text id. The text must not spell a UUID, which would be its own id. */
+function idOfText(text) {
+  const id = sha256(`bitnexus-text-id/1\0${text}`).subarray(0, 16);
   id[6] = 0x80 | (id[6] & 0x0f);
   id[8] = 0x80 | (id[8] & 0x3f);
   return id;
 }
 
 /** Returns the 87 bytes to sign for the body of a transfer between two accounts. */
-function signedBytes(clusterId, { from, to, amount, currency, key }) {
+function signedBytes(clusterId, { from, to, amount, currency, id }) {
   const postings = [
     [from, `-${canonical(amount)}`, currency],
     [to, canonical(amount), currency],
   ];
   const [date, memo, reference, holdSeconds, metadata] = [null, null, null, null, null];
   const terms = ["transfer", date, memo, reference, postings, holdSeconds, []];
-  const content = encode([idOfKey(from, key), from, "transfer", metadata, terms, []]);
+  const content = encode([idOfText(id), from, "transfer", metadata, terms, []]);
   return join("bitnexus-transaction/1\n", Buffer.from(clusterId, "hex"), sha256(content));
 }
 
-const [keyFile, from, to, amount, currency, key] = process.argv.slice(2);
+const [keyFile, from, to, amount, currency, id] = process.argv.slice(2);
 const { BITNEXUS_NODES, BITNEXUS_CLUSTER_ID, BITNEXUS_TOKEN } = process.env;
-if (!(key && BITNEXUS_NODES && BITNEXUS_CLUSTER_ID))
-  throw new Error("set BITNEXUS_NODES and BITNEXUS_CLUSTER_ID, and pass KEYFILE FROM TO AMOUNT CURRENCY KEY");
+if (!(id && BITNEXUS_NODES && BITNEXUS_CLUSTER_ID))
+  throw new Error("set BITNEXUS_NODES and BITNEXUS_CLUSTER_ID, and pass KEYFILE FROM TO AMOUNT CURRENCY ID");
 
 const privateKey = createPrivateKey(readFileSync(keyFile));
 const publicKey = Buffer.from(createPublicKey(privateKey).export({ format: "jwk" }).x, "base64url");
-const transfer = { from, to, amount, currency, key };
+const transfer = { from, to, amount, currency, id };
 const signature = sign(null, signedBytes(BITNEXUS_CLUSTER_ID, transfer), privateKey);
 const signatures = [{ key: publicKey.toString("hex"), signature: signature.toString("hex") }];
 

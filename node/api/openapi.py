@@ -22,6 +22,8 @@ from bitnexus.node.protocol.account_types import (
     TransferKind,
     TransferStatus,
 )
+from bitnexus.node.protocol.input.account_requests import FOLLOW_UP_SHAPES
+from bitnexus.node.protocol.input.operation_lists import MEMBER_SHAPES
 from bitnexus.node.protocol.shapes import BatchEntry, FilteredBlock, Problem
 from bitnexus.node.protocol.token_types import TOKEN_REFUSALS
 
@@ -101,6 +103,9 @@ def make_document(routes: Sequence[Route], *, version: str) -> bytes:
         if "description" in component:  # Markdown renders a docstring's indented lines as code
             component["description"] = inspect.cleandoc(component["description"])
     _list_known_values(components)
+    for shape in {*MEMBER_SHAPES.values(), *FOLLOW_UP_SHAPES.values()}:
+        for field in getattr(shape, "removed_fields", ()):
+            components.get(shape.__name__, {}).get("properties", {}).pop(field, None)
     schemas = dict(zip(in_order, references, strict=True))
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:

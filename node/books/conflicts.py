@@ -27,7 +27,6 @@ from bitnexus.storage.index.recent import id_of
 
 _DECLINED_ADVICE: Final = (
     "That operation changed nothing, but its id stays used. Send this operation with a new id"
-    " or key"
 )
 _GROUP: Final = "its group"
 _REQUEST_NAMES: Final = {

@@ -25,6 +25,7 @@ from bitnexus.node.client.calls.arguments import as_uuid, checking_arguments, va
 from bitnexus.node.client.calls.records import record_operation, with_id
 from bitnexus.node.client.calls.write_requests import member_of, operation_of, request_of
 from bitnexus.node.client.errors import UsageError
+from bitnexus.node.protocol.input.account_requests import PAYMENT_KINDS
 from bitnexus.node.protocol.input.identifiers import IdSource
 from bitnexus.node.protocol.input.operation_lists import (
     MEMBER_SHAPES,
@@ -32,6 +33,7 @@ from bitnexus.node.protocol.input.operation_lists import (
     check_size,
     draft_of,
     finish,
+    first_with_id,
 )
 from bitnexus.node.protocol.input.signing import (
     SignerLike,
@@ -107,6 +109,7 @@ class Prepared:
             text = text.removeprefix("\ufeff")  # an editor's byte order mark
         try:
             file = msgspec.convert(load_unique(text), _File)
+            file.request = _without_payment_key(file.action, file.request)
             if file.action == "atomic":
                 return PreparedGroup.of(file.cluster_id, _encode_group(file.request))
             raw = _encode(file.action, file.request)
@@ -240,9 +243,19 @@ class _GroupRequest(msgspec.Struct, forbid_unknown_fields=True):
 def _encode_group(request: dict[str, Any]) -> list[Draft]:
     """Encode a group as a node does. Raises ValueError or msgspec.ValidationError."""
     members = msgspec.convert(request, _GroupRequest).operations
-    drafts = [_draft(kind, body) for member in members for kind, body in member.items()]
+    drafts = [
+        _draft(kind, _without_payment_key(kind, body))
+        for member in members
+        for kind, body in member.items()
+    ]
     if not any(one.has_id for one in drafts):
         raise InvalidTransactionError("id", "is missing")
+    first = first_with_id(drafts)
+    if drafts[first].source.key is not None and any(
+        kind in PAYMENT_KINDS and not draft.has_id
+        for (kind,), draft in zip(members, drafts, strict=True)
+    ):  # Up to 0.13.0, a payment could derive its id from a key. The file also has that key's id.
+        drafts[first] = drafts[first]._replace(source=drafts[first].source._replace(key=None))
     return finish(drafts, is_atomic=True)
 
 
@@ -254,6 +267,13 @@ def _encode(action: str, request: dict[str, Any]) -> bytes:
         return record_operation(with_id(msgspec.convert(request, NewTransaction)))
     draft = _draft(action, request)
     return attach_signatures(draft.raw, draft.signatures, has_id=True)
+
+
+def _without_payment_key[Body](kind: str, body: Body) -> Body | dict[str, Any]:
+    """Drop the `key` that a file of 0.13.0 or earlier can have next to the id of a payment."""
+    if kind in PAYMENT_KINDS and isinstance(body, dict) and body.get("id") is not None:
+        return {name: value for name, value in body.items() if name != "key"}
+    return body
 
 
 def _draft(kind: str, body: object) -> Draft:

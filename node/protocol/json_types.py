@@ -66,7 +66,7 @@ class NewSignature(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True)
 
 Signatures = Annotated[
     list[NewSignature],
-    Meta(max_length=MAX_SIGNATURES, description="A signed request needs an `id` or a `key`"),
+    Meta(max_length=MAX_SIGNATURES, description="A signed request needs an `id`"),
 ]
 
 

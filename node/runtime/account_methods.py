@@ -8,17 +8,15 @@ raise the errors of `Node.read_barrier` and DamagedBlockError.
 
 import asyncio
 from abc import abstractmethod
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from functools import partial
 from typing import Final, Literal, cast
 
 import msgspec
 from msgspec.structs import replace
 
-from bitnexus.consensus.accounts.operations import decode_operation
-from bitnexus.consensus.accounts.results import AccountState
 from bitnexus.consensus.payload import InvalidTransactionError
-from bitnexus.node.books.account_reads import AccountReader, EntryQuery
+from bitnexus.node.books.account_reads import EntryQuery
 from bitnexus.node.books.account_views import Recorded, lock_view, transfer_view
 from bitnexus.node.books.decision_reads import STEP_ROWS
 from bitnexus.node.member.build_outcome import group_refusal
@@ -53,15 +51,12 @@ from bitnexus.node.protocol.outcomes import (
     Decided,
     LedgerError,
     Outcome,
-    ReceiptStatus,
     Refusal,
     RefusedError,
 )
 from bitnexus.node.runtime.writes.dry_run import DryRun
 from bitnexus.node.runtime.writes.list_results import dry_result, explain_decline, recorded_result
-from bitnexus.node.runtime.writes.lock_order import LockOrder, reopen_advice
-from bitnexus.node.runtime.writes.required_format import require_format_of
-from bitnexus.node.runtime.writes.write_budget import check_budget
+from bitnexus.node.runtime.writes.pipeline import Admission, Submit, WritingNode
 
 TIMEOUT_S: Final = 10.0
 
@@ -74,57 +69,11 @@ class UnknownTransferError(LedgerError, LookupError):
     """No transfer with this id is recorded."""
 
 
-class AccountMethods(ListMethods):
+class AccountMethods(ListMethods, WritingNode):
     """The account methods of `Node`."""
 
     cluster_id: bytes
     _signers: KeyedSigners
-
-    @property
-    @abstractmethod
-    def books(self) -> AccountReader:
-        """The accounts as this node has applied them, without a read barrier."""
-
-    @property
-    @abstractmethod
-    def chain_format(self) -> int:
-        """The chain format as of the last applied block."""
-
-    @property
-    @abstractmethod
-    def next_timestamp_us(self) -> int:
-        """The time that a block would have if this node sealed it now."""
-
-    @property
-    @abstractmethod
-    def applied_index(self) -> int:
-        """The index of the last applied block."""
-
-    @abstractmethod
-    def hold_at_hand(self, hold_id: bytes) -> bytes | None:
-        """Return the encoded decision of an applied hold if it is in memory."""
-
-    @abstractmethod
-    async def lookup(self, transaction_id: IdLike) -> ReceiptStatus:
-        """Return the status of an id."""
-
-    @abstractmethod
-    def account_at_hand(self, name: str) -> AccountState | None:
-        """Return an account's applied state if it is in memory."""
-
-    @abstractmethod
-    async def submit(
-        self, transactions: Sequence[bytes], *, timeout_s: float, is_ordered: bool = False
-    ) -> list[Outcome]:
-        """Record encoded transactions and return their outcomes."""
-
-    @abstractmethod
-    async def require_format(self, wanted: int, *, timeout_s: float) -> None:
-        """Check that the chain has at least a format."""
-
-    @abstractmethod
-    async def read_barrier(self, *, timeout_s: float) -> int:
-        """Wait until every committed block is applied."""
 
     @abstractmethod
     async def wait_applied(self, index: int, *, timeout_s: float) -> int:
@@ -140,20 +89,16 @@ class AccountMethods(ListMethods):
         After a RefusedError, other transfers of the batch may have been recorded.
         """
         check_batch_size("transfers", len(transfers))
-        raws = []
+        drafts = []
         for number, new in enumerate(transfers):
             try:
-                raws.append(signed_as(encode_transfer(new), new))
+                drafts.append(Draft(signed_as(encode_transfer(new), new), IdSource(), has_id=True))
             except InvalidTransactionError as error:
                 field = f"transfers[{number}].{error.field}"
                 raise InvalidTransactionError(field, error.detail) from None
             await _yield_after(number)
-        raws = await self._sign(raws)
-        check_batch_size("transfers", len(raws), sum(map(len, raws)))
-        await check_budget(self, "transfers", raws, timeout_s)
-        await require_format_of(self, raws, timeout_s=timeout_s)
         results: list[Transfer] = []
-        for outcome in await self.submit(raws, timeout_s=timeout_s, is_ordered=True):
+        for outcome in await self._record(drafts, "transfers", timeout_s):
             await _yield_after(len(results))
             results.append(_decoded(transfer_view(_recorded(outcome), None)))
         return results
@@ -172,6 +117,23 @@ class AccountMethods(ListMethods):
         """Return an account now, after a day or time, or after a block. Raises LookupError."""
         index, day = await self._pin(at, at_index, by, timeout_s)
         return await self._existing(account, index, day)
+
+    async def get_accounts(
+        self, names: Iterable[str], *, timeout_s: float = TIMEOUT_S
+    ) -> dict[str, Account]:
+        """Return accounts by name, in the given order and as of one block. Omit missing names."""
+        if isinstance(names, str | bytes):
+            raise TypeError(f"names must be a list, not {names!r}. To read one, call `account`")
+        pending = list(dict.fromkeys(names))
+        index = await self.read_barrier(timeout_s=timeout_s)
+        found: dict[str, Account] = {}
+        start = 0
+        while step := pending[start : start + STEP_ROWS]:
+            accounts, count = await self.books.accounts(step, index=index)
+            found |= {account.account: _decoded(account) for account in accounts}
+            start += count
+            await asyncio.sleep(0)
+        return found
 
     async def accounts(
         self, prefix: str = "", *, match: str | None = None, timeout_s: float = TIMEOUT_S
@@ -303,9 +265,7 @@ class AccountMethods(ListMethods):
         self, raw: bytes, source: IdSource, shape: type[Result], timeout_s: float | None, /
     ) -> Result:
         timeout_s = TIMEOUT_S if timeout_s is None else timeout_s
-        if shape is PeriodLock:
-            await self._check_locks([Draft(raw, source, has_id=True)], timeout_s)
-        recorded = await self._record_operation(raw, timeout_s)
+        recorded = await self._record_operation(raw, source, timeout_s)
         result: object
         if shape is Account:
             result = await self._existing(recorded.decision.operation.user_id)
@@ -320,12 +280,9 @@ class AccountMethods(ListMethods):
         self, drafts: Sequence[Draft], *, is_atomic: bool, is_dry_run: bool, timeout_s: float | None
     ) -> list[AnyResult]:
         timeout_s = TIMEOUT_S if timeout_s is None else timeout_s
-        raws = [one.raw for one in drafts]
-        await check_budget(self, "operations", raws, timeout_s)
-        await self._check_locks(drafts, timeout_s)
         results: list[AnyResult] = []
         if is_dry_run:
-            await require_format_of(self, raws, timeout_s=timeout_s)
+            await Admission(self, "operations", timeout_s).check_all(drafts)
             pause = partial(asyncio.sleep, 0)
             run = await DryRun.begin(self, pause, timeout_s=timeout_s)
             for item in items_of(drafts):
@@ -334,11 +291,7 @@ class AccountMethods(ListMethods):
                         raise RefusedError(decision)
                     results.append(dry_result(self, decision, None))
             return results
-        raws = await self._sign(raws)
-        signed = [draft._replace(raw=raw) for draft, raw in zip(drafts, raws, strict=True)]
-        check_signed_size(signed, is_atomic=is_atomic)
-        await require_format_of(self, raws, timeout_s=timeout_s)
-        outcomes = await self.submit(raws, timeout_s=timeout_s, is_ordered=True)
+        outcomes = await self._record(drafts, "operations", timeout_s, is_atomic=is_atomic)
         if is_atomic and (refusal := group_refusal(outcomes)) is not None:
             raise RefusedError(refusal)
         for outcome in outcomes:
@@ -346,29 +299,31 @@ class AccountMethods(ListMethods):
             results.append(_decoded(await recorded_result(self, _recorded(outcome), None)))
         return results
 
-    async def _check_locks(self, drafts: Sequence[Draft], timeout_s: float) -> None:
-        """Raise InvalidTransactionError if a lock without `reopen` would move back."""
-        locks = LockOrder(self, timeout_s)
-        for number, draft in enumerate(drafts):
-            await _yield_after(number)
-            if fault := await locks.fault(decode_operation(draft.raw), reopen=draft.source.reopen):
-                raise InvalidTransactionError("through", reopen_advice(fault))
-
-    async def _record_operation(self, raw: bytes, timeout_s: float) -> Recorded:
+    async def _record_operation(self, raw: bytes, source: IdSource, timeout_s: float) -> Recorded:
         """Record one operation and return it if it was accepted."""
-        (raw,) = await self._sign([raw])
-        await require_format_of(self, [raw], timeout_s=timeout_s)
-        (outcome,) = await self.submit([raw], timeout_s=timeout_s)
+        (outcome,) = await self._record([Draft(raw, source, has_id=True)], None, timeout_s)
         recorded = _recorded(outcome)
         if recorded.decision.reason is not None:
             raise await explain_decline(self, recorded.decision, scope=None)
         return await self.books.with_original(recorded)
 
-    async def _sign(self, raws: list[bytes]) -> list[bytes]:
-        """Add the signatures of the node's signers. A slow signer must not block the node."""
-        if not self._signers:
-            return raws
-        return await asyncio.to_thread(sign_all, self.cluster_id, raws, self._signers)
+    async def _record(
+        self,
+        drafts: Sequence[Draft],
+        field: str | None,
+        timeout_s: float,
+        *,
+        is_atomic: bool = False,
+    ) -> list[Outcome]:
+        """Sign, admit and submit operations. `field` names their list, if they are a list."""
+        raws = [draft.raw for draft in drafts]
+        if self._signers:  # a slow signer must not block the node
+            raws = await asyncio.to_thread(sign_all, self.cluster_id, raws, self._signers)
+            drafts = [draft._replace(raw=raw) for draft, raw in zip(drafts, raws, strict=True)]
+        if field is not None:
+            check_signed_size(drafts, is_atomic=is_atomic, field=field)
+        await Admission(self, field, timeout_s).check_all(drafts)
+        return await Submit(self, raws, is_ordered=field is not None).outcomes(timeout_s)
 
     async def _existing(
         self, name: str, index: int | None = None, day: str | None = None

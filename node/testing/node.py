@@ -77,6 +77,10 @@ class MemoryNode(Node):
         self.loop.run()
         return self.applied_index
 
+    @property
+    def unready_reason(self) -> None:
+        """None, because the only member never lags."""
+
     def status(self) -> ClusterStatus:
         """Return the status of the cluster and its only member."""
         return cluster_status(NAME, NAME, self._services.raft, self._monitor)

@@ -186,8 +186,8 @@ def test_signers_and_keys_are_shown_and_verified(page, books):
         return UUID(bytes=transaction_id(raw))
 
     postings = simple_postings("vault", ada, "5", "EUR")
-    declined = record(transfer_operation(postings, key="one"), ANN)
-    paid = record(transfer_operation(postings, key="both"), ANN, BEN)
+    declined = record(transfer_operation(postings, operation_id="one"), ANN)
+    paid = record(transfer_operation(postings, operation_id="both"), ANN, BEN)
     note = record(encode({"n": 1}), BEN)
     visit(page, books, f"transfer/{declined}")
     expect(page.get_by_text("did not have enough signatures")).to_be_visible()

@@ -69,7 +69,7 @@ def test_the_command_reference_has_every_help_text():
         one.help
         for _, command in all_commands()
         for one in (command, *command.params)
-        if "--json" not in getattr(one, "opts", ())
+        if "--json" not in getattr(one, "opts", ()) and not one.hidden
     ]
     assert [] == [text for text in helps if plain(text) not in page]
 

@@ -183,8 +183,9 @@ def record_signed_transfer(release):
     public_key = re.search("[0-9a-f]{64}", release.run("key new vault.pem"))[0]
     release.run(f"account open vault --currency EUR --floor none --keys {public_key}")
     pin = "--cluster-id " + json.loads(release.run("block 0 --json"))["hash"]
-    release.run(f"transfer vault shop 3.00 EUR --key signed --sign vault.pem {pin}")
-    release.run(f"transfer vault shop 4.00 EUR --key later --prepare prepared.json {pin}")
+    named = "--id" if release.since("0.14.0") else "--key"
+    release.run(f"transfer vault shop 3.00 EUR {named} signed --sign vault.pem {pin}")
+    release.run(f"transfer vault shop 4.00 EUR {named} later --prepare prepared.json {pin}")
 
 
 def record_proofs(release):

@@ -60,7 +60,7 @@ def payments():
         *map(account, ("shop", "fees", "hotel")),
         account("guest", floor="none"),
         transfer(PAYMENT, "ada", "shop", "19.99", date="2024-06-03", **texts),
-        ("POST", "transfers", {"key": "split", "postings": postings, "date": "2024-05-15"}),
+        ("POST", "transfers", {"id": uuid(113), "postings": postings, "date": "2024-05-15"}),
         transfer(DECLINED, "ada", "shop", "1000.00"),
         transfer(HOLD, "ada", "shop", "10.00", hold_s=3_600),
         ("POST", f"transfers/{HOLD}/capture", {"id": uuid(110), "amount": "8.00"}),

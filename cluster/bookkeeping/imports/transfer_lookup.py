@@ -17,6 +17,7 @@ from bitnexus.cluster.bookkeeping.imports.lookups import BATCH_OPERATIONS, PAGE_
 from bitnexus.node.client.errors import BatchError, LedgerClientError, NotFoundError, RejectedError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.account_types import Transfer
+from bitnexus.node.protocol.input.operations import IMPORT_ROW_KEY, id_of_key
 
 LOOKUPS_PER_PAGE: Final = 100
 """A full page of a list costs about as much as this many requests by id."""
@@ -24,11 +25,11 @@ _SAMPLES: Final = 8
 
 
 class Payment(NamedTuple):
-    """The fields with which a request uses an id. A scoped token cannot send a derived UUID."""
+    """The fields with which a request uses an id: the `id`, or the key of an imported row."""
 
     source: str
     id: str | None = None
-    key: str | None = None
+    row_key: str | None = None
 
 
 class Clue(NamedTuple):
@@ -117,8 +118,10 @@ class _Lookup:
         for start in range(0, len(payments), BATCH_OPERATIONS):
             try:
                 async with self._ledger.batch(dry_run=True) as batch:
-                    for source, given_id, key in payments[start : start + BATCH_OPERATIONS]:
-                        batch.transfer(source, payee, 1, "EUR", id=given_id, key=key)
+                    for source, given, key in payments[start : start + BATCH_OPERATIONS]:
+                        identifier = given if key is None else id_of_key("transfer", source, key)
+                        proof = key and {IMPORT_ROW_KEY: key}
+                        batch.transfer(source, payee, 1, "EUR", id=identifier, metadata=proof)
                 outcomes = list(batch.results)
             except BatchError as error:
                 outcomes = list(error.outcomes)

@@ -29,9 +29,11 @@ class TransferRecorder:
         copy: int,
         *,
         is_statement: bool,
+        is_scoped: bool,
     ) -> None:
         self._matcher, self._accounts, self._mark, self._copy = matcher, accounts, mark, copy
         self._is_statement = is_statement
+        self._is_scoped = is_scoped
 
     def request(self, entry: Entry) -> NewTransfer:
         """Return the transfer that records a row."""
@@ -39,12 +41,10 @@ class TransferRecorder:
         if self._is_statement:
             row.metadata = {**(row.metadata or {}), STATEMENT_KEY: row.account}
         last = matcher.declined.get(row.line) or matcher.undone.get(row.line)
-        new = row.transfer(
-            self._accounts.currency_of(row), last.number + 1 if last else 0, self._mark
-        )
+        new = row.transfer(self._accounts.currency_of(row), self._mark)
         if matcher.sends_id(row, self._copy):
-            return msgspec.structs.replace(new, id=row.id, key=None)
-        return new
+            return msgspec.structs.replace(new, id=row.id)
+        return row.identified(new, last.number + 1 if last else 0, is_scoped=self._is_scoped)
 
     async def record_rows(
         self, ledger: LedgerClient, entries: Iterable[Entry], signatures: int

@@ -1,8 +1,8 @@
 """Converts the rows of a table to transfers, and finds the transfers that are already recorded.
 
 A table's `user` is the account that receives a positive amount, and its `kind` is the other
-account. A row's idempotency key contains the id that `staging` derives. A declined key stays
-declined, so each retry of a row uses that row's next key. So does a row whose import was undone.
+account. A transfer's id is derived from its row's key, which `staging` determines. A decline is
+final, so each retry of a row uses that row's next key. So does a row whose import was undone.
 """
 
 import re
@@ -36,7 +36,7 @@ from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.account_types import Statement, StatementRow, Transfer
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.protocol.input.account_requests import NewPosting, NewTransfer
-from bitnexus.node.protocol.input.operations import id_of_key
+from bitnexus.node.protocol.input.operations import IMPORT_ROW_KEY, id_of_key
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 
 OPENING_MEMO: Final = "Opening balance"
@@ -125,11 +125,11 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
         return Clue(
             (self.account, debited) if has_account else (debited,),
             self.date if self.has_derived_key and not self.is_redated else None,
-            payment=Payment(debited, key=self._key(attempt)),
+            payment=Payment(debited, row_key=self._key(attempt)),
         )
 
-    def transfer(self, currency: str, attempt: int = 0, mark: str = "") -> NewTransfer:
-        """Return the transfer, after `attempt` earlier attempts were declined or undone."""
+    def transfer(self, currency: str, mark: str = "") -> NewTransfer:
+        """Return the transfer without an id."""
         currency = self.currency or currency
         new = NewTransfer(
             source=self.debited,
@@ -140,7 +140,6 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
             memo=row_memo(self.memo) if self.key else self.memo,
             reference=self.reference,
             metadata={**(self.metadata or {}), MARK_KEY: mark},
-            key=self._key(attempt),
         )
         if not self.fee:
             return new
@@ -154,6 +153,11 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
     def id_of(self, attempt: int = 0, debited: str | None = None) -> str:
         """Return the id of an attempt. It depends on the debited account."""
         return uuid_text(id_of_key("transfer", debited or self.debited, self._key(attempt)))
+
+    def identified(self, new: NewTransfer, attempt: int, *, is_scoped: bool) -> NewTransfer:
+        """Give the transfer the id of an attempt. A scoped token must show the key of that id."""
+        proof = {IMPORT_ROW_KEY: self._key(attempt)} if is_scoped else {}
+        return msgspec.structs.replace(new, id=self.id_of(attempt), metadata=new.metadata | proof)
 
     def equals(self, transfer: Transfer) -> bool:
         """Return whether a recorded transfer has this row's accounts, amount and details."""

@@ -91,6 +91,7 @@ class TransferImport(TableImport):
         """The account of a bank statement, or None for a list of transfers."""
         self._fee_account = options.fee_account
         self._scratch = scratch
+        self._is_scoped = False
         self._metadata_keys: dict[str, str] = {}
         """Each key that a row has in its metadata, with a value."""
         self._days: set[str] = set()
@@ -252,6 +253,7 @@ class TransferImport(TableImport):
             self._mark,
             self._copy,
             is_statement=self._statement_of is not None,
+            is_scoped=self._is_scoped,
         )
 
     @cached_property
@@ -314,8 +316,7 @@ class TransferImport(TableImport):
             detail = "the amount is negative. For a bank statement, pass `--account NAME`"
             return Fault(record.row, detail)
         try:
-            # With a key, the postings would be validated twice.
-            encode_transfer(msgspec.structs.replace(row.transfer(NO_CURRENCY), key=None))
+            encode_transfer(row.transfer(NO_CURRENCY))
             if identifier := self._ids.read(record):
                 staged.payload["id"] = identifier
         except (CellError, InvalidTransactionError) as error:
@@ -397,6 +398,7 @@ class TransferImport(TableImport):
         if "read" not in rights.may or {"pay", "transfer"}.isdisjoint(rights.may):
             detail = "the token needs the rights `pay` and `read`; nothing was recorded"
             raise CommandError(f"{self._report.file}: {detail}", ExitCode.NOT_ALLOWED)
+        self._is_scoped = bool(rights.users)
         faults = []
         for row in rows if rights.users else ():
             if not rights.allows(row.debited):

@@ -6,11 +6,12 @@ account. A rejection is the same whether or not the other account, transfer or i
 
 from collections import ChainMap
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, date, datetime
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from msgspec import UNSET
+from msgspec import UNSET, msgpack
 from msgspec.structs import replace
 
 from bitnexus.consensus.accounts.fast_path import count_simple
@@ -44,13 +45,14 @@ from bitnexus.node.api.messages.problems import (
 )
 from bitnexus.node.keys.access import ApiClient, Users
 from bitnexus.node.protocol.input.operation_lists import items_of
+from bitnexus.node.protocol.input.operations import IMPORT_ROW_KEY, id_of_key
 from bitnexus.node.protocol.input.references import is_uuid8
 from bitnexus.node.protocol.outcomes import ChainFormatError
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.shapes import Problem
 from bitnexus.node.runtime.node import Node
-from bitnexus.node.runtime.writes.lock_order import LockOrder, reopen_advice
-from bitnexus.node.runtime.writes.write_budget import WriteBudget
+from bitnexus.node.runtime.writes.lock_order import reopen_advice
+from bitnexus.node.runtime.writes.pipeline import Admission
 
 _REJECTION_BYTES: Final = 2048
 """The share of a step of `WriteBudget` that a rejection takes."""
@@ -83,11 +85,11 @@ class Authorizer:
         """`field` is the name of the body's list, or None for a single operation."""
         self.earlier: dict[bytes, Operation] = {}
         """Allowed operations that are certain to be the originals with their ids."""
-        self._locks = LockOrder(node, timeout_s)
+        self._admission = Admission(node, field, timeout_s)
+        self._locks = self._admission.locks
         self._node, self._client, self._timeout_s = node, client, timeout_s
         self._format = node.chain_format
-        self._is_list = field is not None
-        self._budget = WriteBudget(node, field or "", timeout_s)
+        self._budget = self._admission.budget
         self.looked_up = self._budget.looked_up
         """The originals that the checks have read, by id."""
         self._has_paid = False
@@ -128,10 +130,9 @@ class Authorizer:
             self._has_paid |= is_transfer
         if client.users is not None:
             _require_scope(client.name, client.users, member, terms, parties)
-        if self._is_list:
-            self._budget.charge(operation, parties, len(member.raw))
+        self._admission.charge(operation, parties, len(member.raw))
         return (
-            (is_transfer or (not self._is_list and self._owns_at_hand(terms)))
+            (is_transfer or (not self._admission.is_list and self._owns_at_hand(terms)))
             and (self._format >= PAYMENTS_FORMAT or self._format >= required_format(operation))
             and (client.users is None or not _is_unproven(member, operation))
             and (client.booking_days is None or self._date_fault(terms) is None)
@@ -182,10 +183,8 @@ class Authorizer:
                 raise error
         if isinstance(operation.terms, LockPeriod):
             await self._check_lock(member, operation)
-        if (needed := required_format(operation)) > self._format:
-            await self._node.require_format(needed, timeout_s=self._timeout_s)
-        if self._is_list:  # only now, because the size of another scope's original is private
-            await self._budget.charge_reads(operation, parties_of(operation))
+        # Only now, because the size of another scope's original is private.
+        await self._admission.complete(operation)
         return operation
 
     async def _fault(
@@ -327,7 +326,14 @@ def _covers(scope: Users, terms: FollowUp, original: Decision) -> bool:
 
 def _is_unproven(member: Requested, operation: Operation) -> bool:
     """Return True for a derived id without its key or text, which anyone can compute."""
-    return member.has_id and not (member.text_id or member.key) and is_uuid8(operation.id)
+    if not member.has_id or member.text_id or member.key or not is_uuid8(operation.id):
+        return False
+    metadata = msgpack.decode(operation.payload)
+    row = metadata.get(IMPORT_ROW_KEY) if isinstance(metadata, dict) else None
+    with suppress(InvalidTransactionError):
+        if isinstance(row, str):
+            return operation.id != id_of_key(operation.kind, operation.user_id, row)
+    return True
 
 
 def _require_scope(

@@ -19,7 +19,6 @@ from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER
 from bitnexus.node.api.decoding.transaction_decoder import count_quotes
 from bitnexus.node.protocol.input.exact_numbers import are_exact
 from bitnexus.node.protocol.input.identifiers import IdSource, id_to_bytes
-from bitnexus.node.protocol.input.operations import id_of_key
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_text
 from bitnexus.node.protocol.json_types import Signatures
 
@@ -43,8 +42,8 @@ class Requested(msgspec.Struct, gc=False):
     original: bytes | None = None
     raw: bytes = b""
     """The bytes to submit. `operation_decoder` sets them and the JSON `path`."""
-    claim: bytes = b""
-    """The record that must commit first, if the id of a payment is from an Idempotency-Key."""
+    former_id: bytes = b""
+    """The id that earlier releases gave the operation, if its id is from an Idempotency-Key."""
     path: str = "$"
     reopen: bool = False
     group_size: int = 0
@@ -62,7 +61,7 @@ class _Posting(_Strict):
 
 class _Write(_Strict):
     id: str | None = None
-    key: str | None = None
+    key: None = None
     signatures: Signatures | None = None
     date: str | None = None
     memo: str | None = None
@@ -163,16 +162,9 @@ def _encode(new: _Transfer | _Void, new_ids: Iterator[bytes], original: bytes | 
         terms = kind, new.date, new.memo, new.reference, original
         if isinstance(new, _Capture):
             terms = *terms, new.amount and canonical_amount(new.amount)
-    text, key = new.id, new.key
-    has_id = text is not None or key is not None
-    operation_id = b"" if has_id else next(new_ids)
-    if key is not None:
-        operation_id = id_of_key(kind, scope, key)
-    if text is not None:
-        derived, operation_id = operation_id, id_to_bytes(text)
-        if key is not None and operation_id != derived:
-            raise ValueError("`id` is not derived from `key`")
-        if len(text) >= _SHORTEST_UUID:
-            text = IdSource.of(text, key).text
+    text, has_id = new.id, new.id is not None
+    operation_id = next(new_ids) if text is None else id_to_bytes(text)
+    if text is not None and len(text) >= _SHORTEST_UUID:
+        text = IdSource.of(text, None).text
     content = ENCODER.encode((operation_id, scope, kind, new.metadata, terms, ()))
-    return Requested(content, kind, has_id, key, text, new.signatures, original)
+    return Requested(content, kind, has_id, None, text, new.signatures, original)

@@ -1,40 +1,54 @@
 """Handles the `Idempotency-Key` header of a request that records one transaction.
 
 Following draft-ietf-httpapi-idempotency-key-header, the value is a quoted string (RFC 8941), and
-reusing a key with a different body returns 422. An unquoted value is also accepted. The transaction
-id is derived from the user and the key, so a retry at any node returns the original receipt.
+reusing a key with a different body returns 422. An unquoted value is also accepted. The id is
+derived from the key, so a retry at any node returns the original outcome. The id of a payment also
+depends on its kind and on the token's scope, but never on its body.
 
-The id of a payment depends on its accounts, which an application can choose again for a retry. A
-node therefore first records a claim, which binds the key to one id.
+Two rules keep a request of an earlier release from paying again:
+
+- Up to 0.13.0, the id depended on the debited account or the original. If that former id is
+  recorded, the payment keeps it (`keep_former_ids`).
+- A node of 0.13.0 first records a claim: a plain record that names the former id. Today's payment
+  has the id of that claim, so the chain accepts only one of the two. If the claim is first, the
+  payment takes the id that the claim names (`follow_claim`). If the payment is first, the node of
+  0.13.0 rejects the key as used.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from hashlib import sha256
-from typing import Final
+from typing import Final, TypeGuard
+from uuid import UUID
 
 import msgspec
 
 from bitnexus.consensus.block import TRANSACTION_ID_BYTES
-from bitnexus.consensus.transaction import encode_transaction, transaction_id
+from bitnexus.consensus.transaction import decode_transaction, transaction_id
 from bitnexus.node.api.decoding.fast_decoder import Requested
 from bitnexus.node.api.decoding.transaction_decoder import SubmitBody, read_submission
-from bitnexus.node.api.messages.problems import ProblemKind, fault_error
+from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error
 from bitnexus.node.keys.access import Users
+from bitnexus.node.protocol.input.account_requests import PAYMENT_KINDS
 from bitnexus.node.protocol.input.operations import id_of_key
 from bitnexus.node.protocol.input.references import id_of_reference, uuid8
-from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_text
+from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
 from bitnexus.node.protocol.outcomes import Outcome, Refusal, RefusalReason
-from bitnexus.storage.index.recent import outlines_of, user_of
+from bitnexus.node.runtime.node import Node
+from bitnexus.storage.index.recent import user_of
 
 IDEMPOTENCY_KEY: Final = b"idempotency-key"
 MAX_KEY_CHARACTERS: Final = 255
 CLAIM_RECORD: Final = ("idempotency-keys", "claim")
-"""The user and the kind of a claim."""
+"""The user and the kind of the claims of 0.13.0."""
 _PLACE: Final = "header.idempotency-key"
 _QUOTED: Final = re.compile(r'"((?:[ !#-\[\]-~]|\\["\\])*+)"')
 _BARE: Final = re.compile(r"[!#-+\--:<-~]++")
 _ID: Final = slice(3, 3 + TRANSACTION_ID_BYTES)
+
+
+class _Claim(msgspec.Struct):
+    id: UUID
 
 
 def read_key(headers: Iterable[tuple[bytes, bytes]]) -> str | None:
@@ -77,38 +91,60 @@ async def read_with_key(body: bytes, key: str) -> SubmitBody:
     return msgspec.structs.replace(submission, transactions=[named])
 
 
-def apply_key(member: Requested, key: str) -> None:
-    """Give an unsigned operation the id that it would have with `key` in its body."""
-    (outline,) = outlines_of([member.content])
-    identifier = id_of_key(outline.kind, outline.user_id, key)
+def apply_key(member: Requested, key: str, scope: Users | None) -> None:
+    """Derive the id of an unsigned operation from a key and from the scope of its token."""
+    identifier = member.former_id = id_of_key(member.kind, user_of(member.content).decode(), key)
+    if member.kind in PAYMENT_KINDS:
+        fields = ("idempotency-key", member.kind, None if scope is None else scope.patterns, key)
+        identifier = uuid8(sha256(msgspec.msgpack.encode(fields)).digest())
     member.content = member.raw = _with_id(member.content, identifier)
     member.has_id = True
     member.key = key
 
 
-def claim_of(payment: Requested, key: str, scope: Users | None) -> bytes:
-    """Return the record that binds a key to a payment's id, for one kind of payment and scope."""
-    fields = ("idempotency-key", payment.kind, None if scope is None else scope.patterns, key)
-    return encode_transaction(
-        transaction_id=uuid8(sha256(msgspec.msgpack.encode(fields)).digest()),
-        user_id=CLAIM_RECORD[0],
-        kind=CLAIM_RECORD[1],
-        payload={"id": uuid_text(transaction_id(payment.raw))},
-    )
+def keep_former_ids(node: Node, payments: Sequence[Requested]) -> None:
+    """Give each payment its former id if the node has applied a transaction with that id."""
+    places = node.books.decisions.queries.places([payment.former_id for payment in payments])
+    for payment, place in zip(payments, places, strict=True):
+        if place is not None:
+            payment.content = payment.raw = _with_id(payment.raw, payment.former_id)
+
+
+async def follow_claim(node: Node, payment: Requested) -> bool:
+    """Give a payment the id in the claim that has taken its id. Return False without a claim."""
+    status = await node.lookup(transaction_id(payment.raw))
+    if status.receipt is None or status.decision is not None:
+        return False
+    block = await node.block(status.receipt.index)
+    record = decode_transaction(block.transactions[status.receipt.position])
+    if (record.user_id, record.kind) != CLAIM_RECORD:
+        return False
+    try:
+        claim = msgspec.msgpack.decode(record.payload, type=_Claim)
+    except msgspec.ValidationError:  # a client can record anything under this user
+        return False
+    payment.content = payment.raw = _with_id(payment.raw, claim.id.bytes)
+    return True
 
 
 def check_reuse(raws: Iterable[bytes], key: str | None, outcomes: Iterable[Outcome]) -> None:
-    """Raise a 422 ProblemError, instead of 409, if the key was used with a different body."""
+    """Raise `reuse_error` if a record conflicts with the record that has the same key."""
     if key is None:
         return
     for raw, outcome in zip(raws, outcomes, strict=True):
-        if not isinstance(outcome, Refusal) or outcome.reason is not RefusalReason.CONFLICT:
-            continue
-        (outline,) = outlines_of([raw])
-        scope = outline.user_id
-        if outcome.id in {id_of_reference(scope, key), id_of_key(outline.kind, scope, key)}:
-            detail = f"was already used with a different body: {outcome.detail}"
-            raise fault_error(ProblemKind.INVALID_CONTENT, _PLACE, detail)
+        if is_conflict(outcome) and outcome.id == id_of_reference(user_of(raw).decode(), key):
+            raise reuse_error(outcome)
+
+
+def is_conflict(outcome: Outcome) -> TypeGuard[Refusal]:
+    """Return True if a transaction was refused because its id is recorded with other content."""
+    return isinstance(outcome, Refusal) and outcome.reason is RefusalReason.CONFLICT
+
+
+def reuse_error(conflict: Refusal) -> ProblemError:
+    """Build the 422 error that replaces a conflict if the id is from the header."""
+    detail = f"was already used with a different body: {conflict.detail}"
+    return fault_error(ProblemKind.INVALID_CONTENT, _PLACE, detail)
 
 
 def _with_id(raw: bytes, identifier: bytes) -> bytes:

@@ -26,8 +26,9 @@ def describe_fields(shape: type, path: str) -> str:
 def _fields_of(info: Type | None) -> dict[str, Type]:
     """Return the JSON fields of a struct, which may be optional or inside a list or a mapping."""
     match info:
-        case StructType(fields=fields):
-            return {field.encode_name: field.type for field in fields}
+        case StructType(cls=shape, fields=fields):
+            removed = getattr(shape, "removed_fields", ())
+            return {field.encode_name: field.type for field in fields if field.name not in removed}
         case Metadata(type=inner) | ListType(item_type=inner) | DictType(value_type=inner):
             return _fields_of(inner)
         case UnionType(types=types):

@@ -20,7 +20,14 @@ from bitnexus.node.api.access.account_rights import (
     allows_any_transfer,
 )
 from bitnexus.node.api.decoding.fast_decoder import Requested, decode_fast
-from bitnexus.node.api.decoding.idempotency_key import apply_key, check_reuse, claim_of, read_key
+from bitnexus.node.api.decoding.idempotency_key import (
+    apply_key,
+    follow_claim,
+    is_conflict,
+    keep_former_ids,
+    read_key,
+    reuse_error,
+)
 from bitnexus.node.api.decoding.operation_decoder import (
     RequestedList,
     read_batch,
@@ -55,7 +62,7 @@ from bitnexus.node.books.account_views import (
 from bitnexus.node.books.conflicts import ConflictExplainer
 from bitnexus.node.protocol.account_shapes import FailedTransfer
 from bitnexus.node.protocol.account_types import encode_exact
-from bitnexus.node.protocol.input.account_requests import FOLLOW_UP_SHAPES
+from bitnexus.node.protocol.input.account_requests import FOLLOW_UP_SHAPES, PAYMENT_KINDS
 from bitnexus.node.protocol.input.operation_lists import items_of
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import Decided, Outcome, Refusal, RefusalReason
@@ -67,7 +74,6 @@ from bitnexus.node.runtime.writes.list_results import explain_decline, recorded_
 _OK: Final = 200
 _CREATED: Final = 201
 _NO_CAUSE: Final = frozenset({*EFFECTIVE, DeclineReason.GROUP_DECLINED.value})
-_PAYMENT_KINDS: Final = frozenset({"transfer", *FOLLOW_UP_SHAPES})
 
 
 async def open_account(api: ApiContext, request: ApiRequest) -> Reply:
@@ -91,7 +97,7 @@ async def lock_period(api: ApiContext, request: ApiRequest) -> Reply:
 async def record_payment(kind: str, api: ApiContext, request: ApiRequest) -> Reply:
     """Record one transfer or hold, or a follow-up of the transfer with the id in the path."""
     member, outcome = await _record(api, request, kind)
-    (reply,) = _render(api.node, [request], [member], [outcome])
+    (reply,) = _render(api, [request], [member], [outcome])
     return reply if isinstance(reply, Reply) else await reply()
 
 
@@ -145,6 +151,11 @@ def _admit(kind: str, node: Node, requests: Requests) -> list[Requested | None]:
             members[place] = None if member.signatures else member
         except ProblemError:
             members[place] = None
+    if keyed := [member for member in members if member and member.former_id]:
+        if node.ready:
+            keep_former_ids(node, keyed)
+        else:
+            members = [None if member and member.former_id else member for member in members]
     if kind == "transfer" and allows_any_transfer(node, requests[0].client):
         return members
     authorizer, valid = Authorizer(node, requests[0].client), list(filter(None, members))
@@ -167,9 +178,7 @@ def _read_single(kind: str, request: ApiRequest, member: Requested | None = None
         if key is None:
             _require_ids([member], ", or send the header Idempotency-Key")
         else:
-            apply_key(member, key)
-            if kind in _PAYMENT_KINDS:
-                member.claim = claim_of(member, key, request.client.users)
+            apply_key(member, key, request.client.users)
     return member
 
 
@@ -181,10 +190,10 @@ def _is_allowed(authorizer: Authorizer, member: Requested) -> bool:
 
 
 def _render(
-    node: Node, requests: Requests, members: Sequence[Requested], outcomes: Sequence[Outcome]
+    api: ApiContext, requests: Requests, members: Sequence[Requested], outcomes: Sequence[Outcome]
 ) -> Rendered:
     """Build the responses to single payments. A conflict or an original may need a read."""
-    scope = requests[0].client.users
+    node, scope = api.node, requests[0].client.users
     holds = [(each.original and node.hold_at_hand(each.original)) or b"" for each in members]
     small = [hold if len(hold) <= SMALL_ORIGINAL_BYTES else b"" for hold in holds]
     replies: list[Reply | Callable[[], Awaitable[Reply]]] = []
@@ -192,18 +201,21 @@ def _render(
         outcome = outcomes[place]
         if body is not None:
             replies.append(Reply(_CREATED, body))
-        elif isinstance(outcome, Refusal) and outcome.reason is not RefusalReason.CONFLICT:
+        elif isinstance(outcome, Refusal) and not is_conflict(outcome):
             replies.append(problem_reply(refusal_problem(outcome)))
         elif isinstance(outcome, Decided) and members[place].original is None:
             replies.append(_transfer_reply(node, Recorded.of(outcome), scope))
         else:
-            replies.append(partial(_read_reply, node, requests[place], members[place], outcome))
+            replies.append(partial(_read_reply, api, requests[place], members[place], outcome))
     return replies
 
 
 async def _read_reply(
-    node: Node, request: ApiRequest, member: Requested, outcome: Outcome
+    api: ApiContext, request: ApiRequest, member: Requested, outcome: Outcome
 ) -> Reply:
+    node = api.node
+    if member.former_id and is_conflict(outcome) and await follow_claim(node, member):
+        (outcome,) = await WriteCall(api, request).record([member])
     scope, decided = request.client.users, await _decided(node, request, member, outcome)
     recorded = await read_after(decided, lambda: node.books.with_original(Recorded.of(decided)))
     if recorded.decision.reason is not None:
@@ -224,6 +236,10 @@ async def _decide(api: ApiContext, request: ApiRequest, kind: str) -> Decided:
 async def _record(api: ApiContext, request: ApiRequest, kind: str) -> tuple[Requested, Outcome]:
     await refuse_slowly_while_full(api)
     member = _read_single(kind, request)
+    if member.former_id and kind in PAYMENT_KINDS:
+        if not api.node.ready:  # the node may not have applied the former id yet
+            await api.node.read_barrier(timeout_s=request.query.integer("timeout_ms") / 1000)
+        keep_former_ids(api.node, [member])
     (outcome,) = await WriteCall(api, request).record([member])
     return member, outcome
 
@@ -235,7 +251,8 @@ async def _decided(node: Node, request: ApiRequest, member: Requested, outcome: 
     assert isinstance(outcome, Refusal)
     if outcome.reason is RefusalReason.CONFLICT:  # `node.books` would hide an unknown outcome
         outcome = await ConflictExplainer(node.books, request.client).explain(outcome, [member])
-        check_reuse([member.raw], read_key(request.headers), [outcome])
+        if member.former_id:
+            raise reuse_error(outcome)
     raise ProblemError(refusal_problem(outcome))
 
 
@@ -243,7 +260,7 @@ async def _read_list(
     api: ApiContext, request: ApiRequest, decode: Callable[[bytes], Awaitable[RequestedList]]
 ) -> RequestedList:
     if read_key(request.headers) is not None:
-        detail = "applies to a single operation. In a list, give each operation an `id` or `key`"
+        detail = "applies to a single operation. In a list, give each operation an `id`"
         raise fault_error(ProblemKind.INVALID_REQUEST, "header.idempotency-key", detail)
     await refuse_slowly_while_full(api)
     async with api.bodies.to_read(len(request.body), request.source):
@@ -259,7 +276,7 @@ async def _read_list(
 def _require_ids(members: Sequence[Requested], advice: str = "") -> None:
     """Raise ProblemError for the first payment without an id, because its retry would pay again."""
     for member in members:
-        if not member.has_id and member.kind in _PAYMENT_KINDS:
+        if not member.has_id and member.kind in PAYMENT_KINDS:
             detail = 'is required, so that a retry cannot pay twice. Set `id`, such as "order-17"'
             raise fault_error(ProblemKind.INVALID_CONTENT, f"{member.path}.id", detail + advice)
 

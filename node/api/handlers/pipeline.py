@@ -1,4 +1,4 @@
-"""The part of the write pipeline that all routes share: the submit, and the refusal at overload.
+"""Connects HTTP requests to the write pipeline of `runtime.writes.pipeline`.
 
 A write is decoded, authorized, submitted and rendered. If its route has a `WriteBatching`, the
 server runs these stages for a list of requests, without a task. A request that must wait, or is
@@ -20,6 +20,7 @@ from bitnexus.node.protocol.outcomes import Decided, NodeReceipt, Outcome, Wait
 from bitnexus.node.protocol.shapes import MAX_TIMEOUT_MS
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.reporting.audit_log import AuditedSubmit, Sender, audited_places
+from bitnexus.node.runtime.writes.pipeline import Submit
 
 type Requests = Sequence[ApiRequest]
 type Rendered = Sequence[Reply | Callable[[], Awaitable[Reply]]]
@@ -37,7 +38,7 @@ class WriteBatching(NamedTuple):
     """Returns False if a request must go to the handler at once."""
     admit: Callable[[Node, Requests], Sequence[Requested | None]]
     """Decodes and authorizes requests. None leaves a request to the route's handler."""
-    render: Callable[[Node, Requests, Sequence[Requested], Sequence[Outcome]], Rendered]
+    render: Callable[[ApiContext, Requests, Sequence[Requested], Sequence[Outcome]], Rendered]
     """Returns each response, or a coroutine function if the response must read the chain."""
     operation: str | None = None
     """The kind of operation. Plain records have none and no author, so clients share a batch."""
@@ -78,6 +79,20 @@ class SubmitLog:
             self._audit.abandon(slots, is_refused=is_refused)
 
 
+def new_submit(
+    node: Node,
+    requests: Requests,
+    raws: Sequence[bytes],
+    writes: Sequence[Requested],
+    *,
+    author: str,
+    is_ordered: bool = False,
+) -> Submit:
+    """Create the logged submit of one request, or of one request for each transaction."""
+    log, wait = SubmitLog(node, requests, raws, writes), _wait_of(requests[0].query)
+    return Submit(node, raws, wait=wait, is_ordered=is_ordered, author=author, log=log)
+
+
 async def submit(
     api: ApiContext,
     request: ApiRequest,
@@ -92,28 +107,15 @@ async def submit(
 
     `path_of` locates a transaction in the request's body.
     """
-    node, wait, left_s = api.node, wait_of(request.query), request.begin_submit()
-    log = SubmitLog(node, [request], raws, writes)
+    node, left_s = api.node, request.begin_submit()
+    call = new_submit(node, [request], raws, writes, author=author, is_ordered=is_ordered)
     try:
-        outcomes = await node.submit(
-            raws, wait=wait, timeout_s=left_s, is_ordered=is_ordered, author=author
-        )
+        return await call.outcomes(left_s)
     except InvalidTransactionError:
-        log.abandon(range(len(raws)), is_refused=True)
         for place, raw in enumerate(raws):
             await api.fair.take(request.source)
             _check_signatures(node, raw, path_of(place))
         raise
-    except BaseException:  # the client has disconnected, or the node is stopping
-        log.abandon(range(len(raws)))
-        raise
-    log.settle(0, outcomes)
-    return outcomes
-
-
-def wait_of(query: Query) -> Wait:
-    """Return the event that a write waits for. Only records can choose it."""
-    return Wait(query.choice("wait")) if "wait" in query else Wait.COMMITTED
 
 
 async def refuse_slowly_while_full(api: ApiContext) -> None:
@@ -121,6 +123,11 @@ async def refuse_slowly_while_full(api: ApiContext) -> None:
     if api.node.is_full:
         await api.refusals.take()
         raise ProblemError(full_problem())
+
+
+def _wait_of(query: Query) -> Wait:
+    """Return the event that a write waits for. Only records can choose it."""
+    return Wait(query.choice("wait")) if "wait" in query else Wait.COMMITTED
 
 
 def _is_replay(outcome: Outcome, applied_index: int) -> bool:

@@ -120,7 +120,7 @@ def _admit(node: Node, requests: Sequence[ApiRequest]) -> Sequence[Requested | N
 RECORD_BATCHING: Final = WriteBatching(
     _has_no_scope_or_key,
     _admit,
-    lambda _node, _requests, _members, outcomes: single_replies(outcomes),
+    lambda _api, _requests, _members, outcomes: single_replies(outcomes),
 )
 
 

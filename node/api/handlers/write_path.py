@@ -5,7 +5,6 @@ The HTTP server schedules every step of a write fairly, so `asyncio.sleep(0)` en
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import Final, cast
 
@@ -59,12 +58,10 @@ class WriteCall:
         self._conflicts = ConflictExplainer(api.node.books, request.client)
 
     async def record(self, members: _Members, *, is_group: bool = False) -> list[Decided | Refusal]:
-        """Submit operations, unless any of them is forbidden. A claim is recorded first."""
+        """Submit operations, unless any of them is forbidden."""
         checked = self._authorizer.representatives(members)
         if problem := await self._authorizer.first_rejection(checked):
             raise ProblemError(problem)
-        if members[0].claim:
-            await self._record_claim(members[0].claim, transaction_id(members[0].raw))
         outcomes = await self._submit(members)
         if is_group and (refusal := group_refusal(outcomes)) is not None:
             raise ProblemError(await self._problem(refusal, members))
@@ -158,21 +155,6 @@ class WriteCall:
 
     async def _problem(self, refusal: Refusal, members: _Members) -> Problem:
         return refusal_problem(await self._conflicts.explain(refusal, members))
-
-    async def _record_claim(self, claim: bytes, payment_id: bytes) -> None:
-        """Raise ProblemError unless the claim of an Idempotency-Key or its payment is recorded."""
-        node = self._api.node
-        (outcome,) = await node.submit([claim], timeout_s=self._request.begin_submit())
-        if not isinstance(outcome, Refusal):
-            return
-        if is_taken := outcome.reason is RefusalReason.CONFLICT:
-            await node.read_barrier(timeout_s=self._request.begin_submit())
-        if (await node.lookup(payment_id)).receipt is not None:
-            return  # a payment that was recorded without a claim keeps its outcome
-        if is_taken:
-            detail = "was already used with a different body: other accounts or another original"
-            raise fault_error(ProblemKind.INVALID_CONTENT, "header.idempotency-key", detail)
-        raise ProblemError(refusal_problem(replace(outcome, id=payment_id)))
 
     async def _record_part(self, members: _Members) -> Results:
         problems = await self._authorizer.rejections(members)

@@ -30,14 +30,14 @@ from bitnexus.node.protocol.input.account_requests import (
     requested_movement,
 )
 from bitnexus.node.protocol.input.identifiers import IdSource
-from bitnexus.node.protocol.input.operations import id_of_key, operation_id_bytes
+from bitnexus.node.protocol.input.operations import operation_id_bytes
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_text, uuid_texts
 
 _ENCODER: Final = msgspec.json.Encoder()
 _MSGPACK: Final = msgspec.msgpack.Encoder()
 _EMPTY: Final = NewTransfer()
 _UNSET_FIELDS: Final = dict.fromkeys(
-    {"id", "key", "date", "memo", "reference", "metadata", "hold_s"}
+    {"id", "date", "memo", "reference", "metadata", "hold_s"}
     | {"source", "target", "amount", "currency", "postings"}
 )
 """The fields that `_convert` reads. A transfer that sets another field takes the general path."""
@@ -81,9 +81,7 @@ def _convert(new: NewTransfer, default_id: str) -> tuple[NewTransfer, str, int]:
         scope = debited_accounts(postings)[0]
         body = replace(new, postings=list(map(_line, postings)), id=default_id)
     identifier = default_id
-    if new.key is not None:
-        identifier, body = uuid_text(id_of_key("transfer", scope, new.key)), replace(body, id=None)
-    elif new.id is not None:
+    if new.id is not None:
         identifier = uuid_text(operation_id_bytes(new.id))
         body = replace(body, id=IdSource.of(new.id, None).text or identifier)
     content = scope, postings, new.date, new.memo, new.reference, new.hold_s
@@ -96,8 +94,6 @@ def _convert(new: NewTransfer, default_id: str) -> tuple[NewTransfer, str, int]:
 
 
 def _check_details(new: NewTransfer) -> None:
-    if new.id is not None and new.key is not None:
-        raise InvalidTransactionError("id", "is combined with `key`")
     if new.hold_s is not None and not (type(new.hold_s) is int and 1 <= new.hold_s <= MAX_HOLD_S):
         raise InvalidTransactionError("hold_s", "is out of range")
     if new.memo is not None:

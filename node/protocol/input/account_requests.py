@@ -1,7 +1,7 @@
 """The JSON bodies of account requests, shared by server, clients, `Node` and OpenAPI."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Literal
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
@@ -77,7 +77,7 @@ _AccountMetadata = Annotated[
 
 
 class Write(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Set `id` for safe retries. Over HTTP, a payment needs an id or an idempotency key."""
+    """Set `id` for safe retries. Over HTTP, a payment needs an id or an Idempotency-Key."""
 
     id: _Id | None = None
     key: Annotated[str, _KEY] | None = None
@@ -136,6 +136,9 @@ class NewPosting(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 class BookedWrite(Write, frozen=True, kw_only=True):
     """The optional fields of every transfer. `date` defaults to the block's date in UTC."""
+
+    removed_fields: ClassVar = frozenset({"key"})
+    """The undocumented fields. They are decoded only so that the error can name the next step."""
 
     date: _Day | None = None
     memo: str | None = None
@@ -199,6 +202,7 @@ FOLLOW_UP_SHAPES: Final[dict[FollowUpKind, type[Booking]]] = {
     "reverse": Booking,
     "increase": NewIncrease,
 }
+PAYMENT_KINDS: Final = frozenset({"transfer", *FOLLOW_UP_SHAPES})
 
 
 class NewTransferBatch(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):

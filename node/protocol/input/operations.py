@@ -33,6 +33,7 @@ from bitnexus.consensus.accounts.operations import (
     Frozen,
     Increase,
     LockPeriod,
+    Movement,
     Open,
     Options,
     Posting,
@@ -55,7 +56,7 @@ from bitnexus.node.protocol.input.identifiers import IdLike, id_to_bytes
 from bitnexus.node.protocol.input.references import uuid8
 from bitnexus.node.protocol.input.times import parse_moment
 from bitnexus.node.protocol.input.user_names import name_fault
-from bitnexus.node.protocol.input.uuid7 import id_bytes, new_transaction_id
+from bitnexus.node.protocol.input.uuid7 import id_bytes, new_transaction_id, uuid_text
 from bitnexus.node.protocol.public_keys import to_public_key
 
 AmountLike = str | Decimal | int
@@ -67,6 +68,8 @@ type KeyLike = str | bytes
 """An Ed25519 public key, as 64 hex digits, 32 bytes, PEM or DER."""
 
 MAX_KEY_BYTES: Final = 1024
+IMPORT_ROW_KEY: Final = "bitnexus_row"
+"""The metadata key for the text from which an import derives a transfer's id with `id_of_key`."""
 _SMALL_DECIMAL: Final = re.compile(r"-?[0-9](\.[0-9]{1,17})?E-[0-9]{1,2}")
 """The form in which `str` writes a Decimal below 0.000001, such as "1E-18"."""
 _FOLLOW_UPS: Final[dict[str, type[Void | Reverse | Increase]]] = {
@@ -88,7 +91,6 @@ UNCHANGED: Final = Unchanged.UNCHANGED
 class Details(TypedDict, total=False):
     """The optional arguments of every transfer. `date` is the booking date."""
 
-    key: str | None
     date: DateLike | None
     memo: str | None
     reference: str | None
@@ -229,9 +231,10 @@ def transfer_operation(
     if_version: Mapping[str, int] | None = None,
     if_available: Mapping[str, Mapping[str, AmountLike | None]] | None = None,
     operation_id: IdLike | None = None,
+    key: str | None = None,
     **details: Unpack[Details],
 ) -> bytes:
-    """Build a transfer, or a hold if `hold_s` is set."""
+    """Build a transfer, or a hold if `hold_s` is set. A `key` is an error."""
     versions = () if if_version is None else _versions(if_version)
     postings, draw = ((), moved) if isinstance(moved, Draw) else (moved, None)
     options, valid_until = NO_OPTIONS, details.get("valid_until")
@@ -248,10 +251,9 @@ def transfer_operation(
         options=options,
         **_booking(details),
     )
-    key = details.get("key")
     # `scope_of` validates the postings, which the encoding does again, and is slow.
     debits = [one.account for one in postings if one.amount.startswith("-")]
-    scope = debits[0] if len(debits) == 1 and key is None else scope_of(terms)
+    scope = debits[0] if len(debits) == 1 else scope_of(terms)
     return _encode(terms, scope, operation_id, key, details.get("metadata"))
 
 
@@ -264,9 +266,10 @@ def follow_up_operation(
     final: bool = True,
     hold_s: int | None = None,
     operation_id: IdLike | None = None,
+    key: str | None = None,
     **details: Unpack[Details],
 ) -> bytes:
-    """Build a follow-up of the transfer with the id `original`."""
+    """Build a follow-up of the transfer with the id `original`. A `key` is an error."""
     booking, original_id = _booking(details), operation_id_bytes(original, "original")
     text = None if amount is None else amount_text("amount", amount)
     if postings is not None:
@@ -283,9 +286,7 @@ def follow_up_operation(
         terms = Capture(original=original_id, amount=text, options=options, **booking)
     else:
         terms = _FOLLOW_UPS[action](original=original_id, options=options, **booking)
-    return _encode(
-        terms, scope_of(terms), operation_id, details.get("key"), details.get("metadata")
-    )
+    return _encode(terms, scope_of(terms), operation_id, key, details.get("metadata"))
 
 
 def conditional_record(
@@ -447,6 +448,13 @@ def _encode(
         operation_id = new_transaction_id() if given is None else operation_id_bytes(given)
     else:
         operation_id = id_of_key(kind_of(terms), scope, key)
+        if isinstance(terms, Movement):
+            detail = (
+                "is no longer accepted for a payment, because a retry from another account paid"
+                " again. Set `id` instead. If this payment may have been sent before, its `id`"
+                f" must be {uuid_text(operation_id)}. See docs/operate/upgrading.md#from-0130"
+            )
+            raise InvalidTransactionError("key", detail)
         if given is not None and operation_id_bytes(given) != operation_id:
             detail = "is not the id derived from `key`: pass only one of them"
             raise InvalidTransactionError("id", detail)

@@ -127,7 +127,7 @@ def _signature(key: bytes, returned: object) -> Signature:
 def attach_signatures(raw: bytes, given: Sequence[NewSignature], *, has_id: bool) -> bytes:
     """Add a request's `signatures` without verifying them. Raises InvalidTransactionError."""
     if not has_id:
-        detail = "is missing. A signature covers the id, so a signed request needs `id` or `key`"
+        detail = "is missing. A signature covers the id, so a signed request needs an `id`"
         raise InvalidTransactionError("id", detail)
     try:
         signatures = [

@@ -179,8 +179,7 @@ class WriteMethods(ABC):
         request is declined.
 
         `id` is a UUID or any text, such as "order-17". A repeated call with the same id has the
-        first call's outcome. An idempotency `key` is unique only per debited account, so
-        prefer `id`.
+        first call's outcome.
 
         `Node` raises InvalidTransactionError, DeclinedError, ChainFormatError, or RefusedError if
         there is no outcome. The clients raise:
@@ -203,7 +202,7 @@ class WriteMethods(ABC):
                 operation_id=id,
                 **details,
             )
-        return await self._decide(raw, IdSource.of(id, details.get("key")), Transfer, timeout_s)
+        return await self._decide(raw, IdSource.of(id, None), Transfer, timeout_s)
 
     async def capture(
         self,
@@ -302,7 +301,7 @@ class WriteMethods(ABC):
                 operation_id=given,
                 **details,
             )
-        source = IdSource.of(given, details.get("key"))
+        source = IdSource.of(given, None)
         try:
             return await self._decide(raw, source, Transfer, timeout_s)
         except DeclinedError as error:

@@ -6,10 +6,9 @@ bytes are estimated before the operations are submitted, so the limit is not a r
 """
 
 import asyncio
-from collections.abc import Sequence
 from typing import Final, NamedTuple, Protocol
 
-from bitnexus.consensus.accounts.operations import FollowUp, Operation, decode_operation
+from bitnexus.consensus.accounts.operations import FollowUp, Operation
 from bitnexus.consensus.accounts.parties import Parties, parties_of
 from bitnexus.consensus.accounts.results import Decision, decode_decision
 from bitnexus.consensus.payload import InvalidTransactionError
@@ -153,15 +152,3 @@ class WriteBudget:
                 f"{self._count - 1} operations"
             )
             raise InvalidTransactionError(self._field, detail)
-
-
-async def check_budget(node: _Node, field: str, raws: Sequence[bytes], timeout_s: float) -> None:
-    """Raise InvalidTransactionError if a list of operations exceeds `MAX_BYTES`."""
-    budget = WriteBudget(node, field, timeout_s)
-    for raw in raws:
-        operation = decode_operation(raw)
-        parties = parties_of(operation)
-        budget.charge(operation, parties, len(raw))
-        await budget.charge_reads(operation, parties)
-        if budget.step_left_bytes < 0:
-            await budget.pause()

@@ -70,7 +70,7 @@ def test_holds_postings_and_reversals(served, command):
     command(f"transfer {postings} --if-version {ada}=2", ExitCode.DECLINED)
     paid = command(f"transfer {postings} {details} --if-version {ada}=6 --json").document
     assert ["Tea", "2026-01-02", [1]] == [paid[name] for name in ("memo", "date", "metadata")]
-    command(f"reverse {paid['id']} --key refund")
+    command(f"reverse {paid['id']} --id {ada}:refund")
     command(f"reverse {paid['id']}", ExitCode.DECLINED)
     found = command(f"transfer --reference r-{ada} --json").documents
     assert ["reversed", "posted"] == [one["status"] for one in found]

@@ -35,7 +35,7 @@ def test_decline_does_not_name_a_floor_that_did_not_cause_it(served):
             with pytest.raises(
                 DeclinedError, match=rf"{shown}\)\. .* less than the account's floor"
             ):
-                ledger.transfer(ada, shop, "1", "EUR", key="same")
+                ledger.transfer(ada, shop, "1", "EUR", id=f"{ada}:same")
 
 
 def test_declined_follow_up_names_the_rule_for_its_form(served):
@@ -183,8 +183,8 @@ def test_write_shows_the_typed_id_and_reports_a_repeat(served, command):
     assert "balances below are from that time" in notice
     assert first == rest
     assert "posted" == command(f"{line} --json").document["status"]
-    refund = command(f"reverse {ada}:order --key refund").stdout
-    assert refund.startswith("key       refund\n")
+    refund = command(f"reverse {ada}:order --id {ada}:refund").stdout
+    assert refund.startswith(f"text id   {ada}:refund\n")
     assert f"({ada}:order)" in refund
 
 

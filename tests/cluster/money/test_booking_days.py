@@ -94,7 +94,7 @@ def test_an_existing_token_keeps_any_date(tmp_path):
 def test_a_retry_keeps_its_outcome_after_its_date_has_become_too_old():
     with MemoryLedger() as admin, admin.client(may="pay", users="ada-*") as client:
         accounts = open_accounts(admin, "ada", "ada", floor=None)
-        fields = {"date": admin.advance(seconds=0).date(), "key": "order-1"}
+        fields = {"date": admin.advance(seconds=0).date(), "id": f"{accounts[0]}:order-1"}
         first = client.transfer(*accounts, "1", "EUR", **fields)
         admin.advance(seconds=5 * 86_400)
         assert first.id == client.transfer(*accounts, "1", "EUR", **fields).id

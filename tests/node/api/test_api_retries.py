@@ -51,11 +51,11 @@ def test_conflicts_of_other_operations(ledger):
     assert "in account, floor)" in conflict(ledger.update_account, "ada", floor="-2", id="limit")
     assert "in the kind of operation)" in conflict(ledger.transfer, **ORDER | {"id": "limit"})
     with pytest.raises(DeclinedError):
-        ledger.transfer("ada", "shop", "500", "EUR", key="k")
-    with pytest.raises(ConflictError, match="with a new id or key") as caught:
-        ledger.transfer("ada", "shop", "5", "EUR", key="k")
+        ledger.transfer("ada", "shop", "500", "EUR", id="k")
+    with pytest.raises(ConflictError, match="with a new id") as caught:
+        ledger.transfer("ada", "shop", "5", "EUR", id="k")
     text = str(caught.value)
-    assert text.startswith("the key 'k'")
+    assert text.startswith("the id 'k'")
     assert "declined as insufficient_funds" in text
 
 

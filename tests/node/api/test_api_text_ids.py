@@ -85,9 +85,9 @@ async def test_a_scoped_token_cannot_spend_the_text_id_of_another_scope(books):
 
 
 @in_module_loop
-async def test_a_scoped_token_keeps_uuids_keys_and_retries_by_the_returned_uuid(books):
+async def test_a_scoped_token_keeps_uuids_and_retries_by_the_returned_uuid(books):
     _, ada, shop = await books.open()
-    for ids in ({"id": str(uuid4())}, {"id": uuid4().hex}, {"key": "k"}, {"id": f"{ada}:1"}, {}):
+    for ids in ({"id": str(uuid4())}, {"id": uuid4().hex}, {"id": f"{ada}:1"}, {}):
         first = await books.post("transfers", pay(ada, shop, "1", **ids), token="ada")
         again = await books.post(
             "transfers", pay(ada, shop, "1", id=first.json()["id"]), token="ada"

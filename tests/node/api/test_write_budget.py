@@ -8,6 +8,7 @@ import pytest_asyncio
 from bitnexus import InvalidTransactionError, NewTransfer
 from bitnexus.node.books.queries import QueryService
 from bitnexus.node.runtime.writes import write_budget
+from bitnexus.node.runtime.writes.pipeline import Admission
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import pay, send_operations, served_books, statuses
 
@@ -127,6 +128,4 @@ async def test_the_largest_batch_of_ordinary_captures_fits(books):
     listed = books.node.batch()
     listed.capture(held.id)
     with pytest.raises(InvalidTransactionError, match=r"after 2[0-9]{3} operations"):
-        await write_budget.check_budget(
-            books.node, "operations", [listed.drafts[0].raw] * 3_000, 30
-        )
+        await Admission(books.node, "operations", 30).check_all(listed.drafts * 3_000)

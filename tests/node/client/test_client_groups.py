@@ -424,17 +424,16 @@ def test_a_dry_run_gives_a_leader_no_signature_to_record(ledger, client, names, 
 
 
 @pytest.mark.parametrize("dry_run", [False, True])
-@pytest.mark.parametrize("key", [None, "mine"])
-def test_a_member_cannot_take_the_uuid_of_another_scope_s_id(client, names, key, dry_run):
+def test_a_member_cannot_take_the_uuid_of_another_scope_s_id(client, names, dry_run):
     _, ada, shop = names
     foreign = id_to_uuid(f"{shop}:payout")
 
     def run(operation_id):
         with own.atomic(dry_run=dry_run) as group:
             group.transfer(ada, shop, "1", "EUR", id=f"{ada}:first")
-            group.transfer(ada, shop, "1", "EUR", id=operation_id, key=key)
+            group.transfer(ada, shop, "1", "EUR", id=operation_id)
 
     with client("ada-pay") as own:
         for operation_id in (foreign, UUID(bytes=member_id(foreign.bytes, 1))):
-            with pytest.raises(InvalidContentError if key else AccessError, match=r"\bid: "):
+            with pytest.raises(AccessError, match=r"\bid: "):
                 run(operation_id)

@@ -64,9 +64,11 @@ def test_invalid_requests_name_their_field(ledger):
 
 
 def test_a_fixed_amount_from_one_source_keeps_the_bytes_of_a_simple_transfer(ledger):
-    plain = ledger.prepare(ledger.transfer, *PAY, key="k")
+    plain = ledger.prepare(ledger.transfer, *PAY, id=bytes(16))
     assert "bitnexus-prepared/1" == json.loads(plain.to_json())["format"]
-    assert plain == ledger.prepare(ledger.transfer, ["ada"], *PAY[1:], key="k", if_available={})
+    assert plain == ledger.prepare(
+        ledger.transfer, ["ada"], *PAY[1:], id=bytes(16), if_available={}
+    )
 
 
 def test_the_largest_requests_of_a_scoped_token_are_decided(ledger):

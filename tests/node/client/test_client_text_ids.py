@@ -39,7 +39,7 @@ def test_every_write_and_read_of_a_scoped_client_takes_a_text_id(served):
         with pytest.raises(ConflictError):
             payer.transfer(ada, shop, "1", "EUR", id=f"{ada}:open")
         with pytest.raises(InvalidContentError, match="id: "):
-            payer.transfer(ada, shop, "1", "EUR", id=f"{ada}:both", key="k")
+            payer.update_account(ada, closed=False, id=f"{ada}:both", key="k")
         with pytest.raises(TypeError, match="transaction_id"):
             payer.transfer(ada, shop, "1", "EUR", transaction_id=f"{ada}:old")
         with pytest.raises(TypeError, match="transaction_id"):

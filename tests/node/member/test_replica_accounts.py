@@ -38,18 +38,18 @@ def test_concurrent_withdrawals_at_all_members_cannot_overdraw(bank):
 
 
 def test_a_decline_is_final_after_a_deposit_and_a_restart(bank):
-    payment = pay("ada", "shop", "5", key="order")
+    payment = pay("ada", "shop", "5", operation_id="order")
     assert bank.decide(payment, pay("bank", "ada", "100")) == ["insufficient_funds", "ok"]
     bank.restart_all()
     for replica in bank.running:
         assert bank.decide(payment, at=replica) == ["insufficient_funds"]
-    (conflict,) = bank.decide(pay("ada", "shop", "6", key="order"))
+    (conflict,) = bank.decide(pay("ada", "shop", "6", operation_id="order"))
     assert conflict.reason is RefusalReason.CONFLICT
-    assert bank.decide(pay("ada", "shop", "5.00", key="order")) == ["insufficient_funds"]
+    assert bank.decide(pay("ada", "shop", "5.00", operation_id="order")) == ["insufficient_funds"]
 
 
 def test_members_count_each_applied_operation_once(bank):
-    declined = pay("ada", "shop", "500", key="order")
+    declined = pay("ada", "shop", "500", operation_id="order")
     bank.flush()
     bank.decide(pay("bank", "ada", "100"), declined, pay("ada", "shop", "1"))
     bank.decide(declined)

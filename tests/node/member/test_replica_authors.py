@@ -53,8 +53,8 @@ def test_a_resend_to_a_new_leader_keeps_the_author(bank, is_ordered):
 def test_an_abandoned_request_does_not_lend_its_author_to_another(bank):
     switch(bank)
     follower = bank.followers()[0]
-    first = send(follower, "ann", pay("bank", "ada", "1", key="k"))
-    second = send(follower, "bob", pay("bank", "ada", "2", key="k"))
+    first = send(follower, "ann", pay("bank", "ada", "1", operation_id="k"))
+    second = send(follower, "bob", pay("bank", "ada", "2", operation_id="k"))
     follower.expire(first[1])
     bank.run_for(2_000_000)
     assert authors(second) == ["bob"]

@@ -13,13 +13,13 @@ from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.decisions import decode_stored
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.protocol.input.operations import (
-    follow_up_operation,
     lock_operation,
     open_operation,
     update_operation,
 )
 from tests.node.proofs.bank import Bank, block_vectors, conditional, fixed_salts, pay, run, time_of
 from tests.node.proofs.tampering import edited, swap
+from tests.support.former_ids import follow_up_operation
 
 LONGEST = "x-" * 31 + "_"
 MALFORMED = (b"", b"\xc0", b"\xa0", b"\xa3a b", b"\xa4ann\n", b"\xd9\x03ann", b"\xa3ann\xa1x")

@@ -22,11 +22,9 @@ from bitnexus.consensus.leaves import leaves_of
 from bitnexus.node.proofs.make import ProofBuilder, StatementQuery
 from bitnexus.node.protocol.input.operations import (
     conditional_record,
-    follow_up_operation,
     id_of_key,
     open_operation,
     simple_postings,
-    transfer_operation,
     update_operation,
 )
 from bitnexus.node.protocol.outcomes import NodeReceipt
@@ -34,6 +32,7 @@ from bitnexus.storage.index.recent import Place
 from tests.browser.proof_cases import KEYS, START_US, Chain, encode
 from tests.node.fake_chain import FakeChain
 from tests.storage.bank import ANN, BEN, EVE, signed
+from tests.support.former_ids import follow_up_operation, transfer_operation
 
 SECOND_US = 1_000_000
 

@@ -12,16 +12,15 @@ from bitnexus.consensus.accounts.operations import Draw
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.proofs.make import DatedPeriod
 from bitnexus.node.protocol.input.operations import (
-    follow_up_operation,
     lock_operation,
     open_operation,
     postings_of,
-    transfer_operation,
     update_operation,
 )
 from bitnexus.storage.index.recent import Place
 from tests.node.proofs.bank import Bank, block_vectors, pay
 from tests.storage.bank import ANN, signed
+from tests.support.former_ids import follow_up_operation, transfer_operation
 
 
 def draw(key, sources, at_least, up_to, **terms):

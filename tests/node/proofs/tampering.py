@@ -13,10 +13,8 @@ from bitnexus.consensus.accounts.signatures import signatures_of, signed_bytes
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.proofs.signed_head import sign_note
 from bitnexus.node.protocol.input.operations import (
-    follow_up_operation,
     open_operation,
     postings_of,
-    transfer_operation,
 )
 from tests.browser.proof_cases import KEYS, encode
 from tests.node.proofs.bank import Bank, example_bank, lines, pay, signed_bank, time_of
@@ -28,6 +26,7 @@ from tests.node.proofs.payments_bank import (
     payments_bank,
 )
 from tests.storage.bank import ANN, BEN, signed
+from tests.support.former_ids import follow_up_operation, transfer_operation
 
 BANK, SIGNED, PAYMENTS = example_bank(), signed_bank(), payments_bank()
 INFLATED, BACKDATED = inflated_bank(), backdated_bank()

@@ -11,6 +11,7 @@ import xlsxwriter
 
 from bitnexus.cluster.bookkeeping.imports.options import FileOptions
 from bitnexus.cluster.errors import ExitCode
+from bitnexus.node.protocol.input.operations import id_of_key
 from tests.cluster.bookkeeping.imports.corpus import spellings
 from tests.cluster.bookkeeping.imports.corpus.files import Entry, Layout, draw_entries, draw_signs
 from tests.cluster.bookkeeping.imports.offline import run
@@ -236,7 +237,8 @@ def test_column_of_original_currencies_keeps_the_ids_of_0_11(preview):
     ignore = "--ignore-columns 'Purchase amount'"
     assert "may have the currency before a conversion" in preview(text, ignore).error
     result = preview(text, f"{ignore} --currency 'Purchase currency'")
-    assert "import:3747b346086088939510147b4d5d60a3" == result.documents[0]["key"]
+    first, key = result.documents[0], "import:3747b346086088939510147b4d5d60a3"
+    assert id_of_key("transfer", first["from"], key).hex() == first["id"].replace("-", "")
 
 
 ABROAD = ("Hotel,-20.00,USD,-18.52", "Taxi,-54.00,USD,-50.00")

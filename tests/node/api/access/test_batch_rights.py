@@ -18,7 +18,7 @@ from bitnexus.node.protocol.rights import Right
 from bitnexus.node.runtime.writes.write_budget import ACCOUNT_BYTES, MAX_BYTES
 
 NODE = SimpleNamespace(chain_format=2, next_timestamp_us=0, is_full=False)
-PAYMENT = {"key": "k", "from": "a", "to": "b", "amount": "1", "currency": "EUR"}
+PAYMENT = {"id": "a:k", "from": "a", "to": "b", "amount": "1", "currency": "EUR"}
 PAYER = ApiClient("payer", frozenset({Right.PAY}))
 
 

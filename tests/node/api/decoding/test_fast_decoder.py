@@ -27,15 +27,15 @@ TAKEN = [
     SIMPLE | {"id": ID, "signatures": SIGNATURES},
     SIMPLE | {"id": ID},
     SIMPLE | {"id": "order-17"},
-    SIMPLE | {"key": "order-17", "amount": "100", "memo": None},
+    SIMPLE | {"id": "order-17", "key": None, "amount": "100", "memo": None},
     SIMPLE | {"id": ID, "date": "2024-02-29", "memo": 'ü"\\', "reference": "r"},
     SIMPLE | {"id": ID, "metadata": {"b": [1, 0.5], "a": None}},
-    {"key": "order-17", "postings": POSTINGS},
+    {"id": "order-17", "postings": POSTINGS},
     SIMPLE | {"id": "stay-4", "hold_s": 86_400},
 ]
 ODD = {
     "id": [None, "7", "", "u\u0308", "x" * 256, "x" * 257, "0" * 32, f"{{{ID}}}", "z" + ID[1:]],
-    "key": [None, "", "k", "\0", "k" * 1025],
+    "key": [None, "", "k"],
     "from": [None, "", "a", "ü" * 129],
     "to": [None, "b", "\0"],
     "amount": [
@@ -77,13 +77,9 @@ ODD = {
 FOLLOW_UP = {"original": "stay-4", "id": "stay-4:end"}
 MEMBERS = [
     *(("transfer", one) for one in [SIMPLE, *TAKEN]),
-    (
-        "transfer",
-        SIMPLE | {"key": "k", "id": str(UUID(bytes=operations.id_of_key("transfer", "b", "k")))},
-    ),
     ("void", FOLLOW_UP),
     ("capture", FOLLOW_UP | {"amount": "1.50"}),
-    ("capture", {"original": ID, "key": "k", "date": "2024-02-29", "metadata": {"a": 1}}),
+    ("capture", {"original": ID, "id": "k", "date": "2024-02-29", "metadata": {"a": 1}}),
 ]
 INSERTED = [
     *(b'"to":"c",', b'"id":"x",', b'"a":2,', b'"memo":null,"memo":null,', b'"amount":"2",'),

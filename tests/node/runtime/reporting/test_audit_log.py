@@ -153,8 +153,8 @@ async def test_refund_that_commits_without_a_response(books, logged, monkeypatch
 @pytest.mark.parametrize("text", ["x client=admin", 'a"\\', "a\nb\u2028c\x1b[0m\u202e"])
 async def test_text_cannot_forge_a_field_or_a_line(books, logged, text):
     paid, _, _ = await payment(books)
-    await books.post(f"transfers/{paid}/reverse", {"key": text})
-    _, shown = logged("key")
+    await books.post(f"transfers/{paid}/reverse", {"id": text})
+    _, shown = logged("text_id")
     assert (text, True, False) == (json.loads(shown), shown.isprintable(), "=" in shown)
 
 
