@@ -10,9 +10,18 @@ import pytest
 
 from bitnexus import DeclinedError, NewTransaction, NewTransfer
 from bitnexus.cluster.errors import ExitCode
+from bitnexus.node.protocol.input.operations import id_of_key
 
 VECTORS = json.loads((Path(__file__).parent / "imported_by_0_3.json").read_text(encoding="utf-8"))
 """Files with the output of 0.3.0's `submit --dry-run --json` and `import --dry-run --json`."""
+
+
+def as_recorded(body):
+    """Replace the `key` of an old request with the id that its release derived from it."""
+    new = msgspec.convert(body, NewTransfer)
+    if new.key is None:
+        return new
+    return msgspec.structs.replace(new, key=None, id=id_of_key("transfer", new.source, new.key))
 
 
 @pytest.mark.parametrize("case", VECTORS.values(), ids=VECTORS)
@@ -25,7 +34,7 @@ def test_rows_imported_by_0_3_keep_their_ids(case, served, command, tmp_path):
         for name in (case["account"], "pinned-other", "fees"):
             with suppress(DeclinedError):
                 ledger.open_account(name, currency="EUR", floor=None)
-        old = ledger.transfers(msgspec.convert(case["transfers"], list[NewTransfer]))
+        old = ledger.transfers(map(as_recorded, case["transfers"]))
     options += f" --account {case['account']} --counter-account pinned-other"
     options += f" {case['new_options']} --rest"
     if "--fee" in options:  # Version 0.3.0 recorded the row without its fee.
@@ -76,7 +85,7 @@ def test_import_by_0_4_stays_known_and_can_be_undone(name, served, command, tmp_
     with served.ledger() as ledger:
         for account in (bank, f"{bank}:other", f"{bank}:equity"):
             ledger.open_account(account, currency="EUR", floor=None)
-        old = ledger.transfers(msgspec.convert(case["transfers"], list[NewTransfer]))
+        old = ledger.transfers(map(as_recorded, case["transfers"]))
         if name in CORRECTIONS:
             refused = command(f"{line} {CORRECTIONS[name]}", ExitCode.REFUSED)
             assert "read with other options" in refused.stderr
