@@ -131,7 +131,7 @@ def make_cluster(
     contents = (*_CLUSTER_FILES, *(one.name for one in machines))
     with _staged(directory, contents, last=GENESIS_FILE) as building:
         write_new(building / GITIGNORE, "# This directory holds secret keys.\n*\n", mode=_PUBLIC)
-        token = add_client(building / ACCESS_FILE, ADMINISTRATOR, ALL_RIGHTS)
+        token = add_client(building / ACCESS_FILE, ADMINISTRATOR, ALL_RIGHTS, all_accounts=True)
         (building / f"{ACCESS_FILE}.lock").unlink()
         if authority is None:
             authority = Authority.create(name)

@@ -18,7 +18,7 @@ from bitnexus.cluster.files import naming, read_genesis
 from bitnexus.cluster.new.directories import CA_FILE, TOKEN_FILE, known_addresses
 from bitnexus.cluster.new.machines import Machine, default_ports, plan_machines
 from bitnexus.cluster.new.node import Introduction, cluster_id, introduce, refuse_other_chain
-from bitnexus.cluster.new.tokens import read_running_access
+from bitnexus.cluster.new.running_access import read_access
 from bitnexus.cluster.offline.restore import Source, refuse_other_cluster
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.client.environment import TOKEN_VARIABLE
@@ -153,7 +153,7 @@ def _ask_with(
         url, cluster = responses.popitem()
         if source is not None:
             refuse_other_chain(url, source.head)
-        return cluster, read_running_access(url, timeout_s=_REQUEST_TIMEOUT_S)
+        return cluster, read_access(url, timeout_s=_REQUEST_TIMEOUT_S).file
 
 
 @contextmanager

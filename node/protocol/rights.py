@@ -24,5 +24,7 @@ class Right(StrEnum):
     """Move the period lock forward. Reopening a day needs `manage` with `administer`."""
 
 
+PAYING_RIGHTS: Final = frozenset({Right.PAY, Right.TRANSFER})
+"""The rights that can move money."""
 ALL_RIGHTS: Final = frozenset(Right) - {Right.LOCK}
 """The rights that together allow everything. `lock` adds nothing, and 0.11.0 cannot read it."""

@@ -56,8 +56,8 @@ def booking_limit(days: BookingDays, *, is_scoped: bool) -> int | None:
     return None if days == "any" else days
 
 
-class NewToken(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, gc=False):
-    """A token to issue. The caller generates a random secret, and sends only its digest."""
+class TokenGrant(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, gc=False):
+    """A token as the chain stores it. Older versions ignore a record with another field."""
 
     name: Annotated[
         str, Meta(description="1 to 63 letters, digits, _ and -. The chain keeps it permanently")
@@ -66,7 +66,7 @@ class NewToken(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, gc=
     may: Annotated[tuple[Right, ...], Meta(min_length=1)]
     users: Annotated[
         tuple[str, ...] | None,
-        Meta(description="Account names and user ids, or prefixes ending in *. null allows all"),
+        Meta(description="The scope: account names and user ids, or prefixes ending in *"),
     ] = None
     strict_ids: Annotated[
         bool, Meta(description="False lets a scoped token send any id with a plain record")
@@ -79,6 +79,14 @@ class NewToken(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, gc=
             'accept "any". The default is 1 with `users`, and otherwise "any"'
         ),
     ] = None
+
+
+class NewToken(TokenGrant, frozen=True, kw_only=True):
+    """A token to issue. The caller generates a random secret, and sends only its digest."""
+
+    all_accounts: Annotated[
+        bool, Meta(description="Must be true for the rights `pay` and `transfer` without `users`")
+    ] = False
 
 
 class TokenEvent(Shape, Timestamped, frozen=True, kw_only=True):

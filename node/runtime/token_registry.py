@@ -53,6 +53,8 @@ class TokenState:
 
     def __init__(self) -> None:
         self.chain = ChainTokens()
+        self.is_required = False
+        """True if the cluster requires tokens; see `node.runtime.token_requirement`."""
         self.damage: str | None = None
         """The reason why the records could not be loaded yet, or None."""
         self.is_current = True

@@ -63,7 +63,7 @@ def test_restore_with_a_members_key_uses_the_current_tokens(tokens):
     assert "lists no revoked token" in command(f"{recover} elsewhere --yes").stderr
     command(f"{recover} ada/node1")
     assert ["administrator"] == names("ada/node1")
-    command("token new shop --may pay --file ada/node1/access.toml")
+    command("token new shop --may pay --all-accounts --file ada/node1/access.toml")
     changes = command(f"{recover} ada/node1 --yes").stderr
     assert "removed administrator; removed shop; added ops" in changes
     saved = load_clients(Path("ada/node1/access.toml.old"))

@@ -11,6 +11,7 @@ from bitnexus.cluster.errors import ExitCode
 from bitnexus.cluster.files import read_genesis
 from bitnexus.cluster.new import joining
 from bitnexus.cluster.new.node import Introduction
+from bitnexus.cluster.new.running_access import RunningAccess
 from bitnexus.node.config import NodeConfig, load_config
 from bitnexus.node.keys.access import clients_digest, load_clients
 from bitnexus.node.protocol.access_file import AccessFile
@@ -58,8 +59,8 @@ def make(tmp_path, monkeypatch):
 
         monkeypatch.setattr(joining, "introduce", introduce)
         digest = clients_digest(load_clients(tmp_path / "access.toml")).hex()
-        access = AccessFile(digest=digest, revoked=[])
-        monkeypatch.setattr(joining, "read_running_access", lambda *_, **__: access)
+        access = RunningAccess(guarded=True, file=AccessFile(digest=digest, revoked=[]))
+        monkeypatch.setattr(joining, "read_access", lambda *_, **__: access)
 
     return make
 

@@ -48,7 +48,7 @@ def test_up_refuses_to_turn_tokens_off(tmp_path, other_line):
     (file := tmp_path / "node2" / "node.toml").write_text(settings)
     result = run("up", "--data-dir", tmp_path, "--postgres", "none")
     assert ExitCode.CONFIG == result.code
-    assert f"{file} sets access_file" in result.error
+    assert f"{file.parent} requires tokens" in result.error
     assert settings == file.read_text()
 
 

@@ -159,7 +159,7 @@ def check_lock(run):
     for line in (
         "lock-period 2025-12-30",
         "lock-period none",
-        "token issue payer --may pay",
+        "token issue payer --may pay --all-accounts",
         f"transfer assets:bank {SELLER} 1 EUR",
         f"account update {SELLER} --floor none",
     ):
@@ -201,7 +201,9 @@ def check_administrator(run, served):
     refused(run, f"account update {WRITE_OFFS} --keys {key}", "admin", ExitCode.DECLINED)
     with served.ledger() as ledger:
         ledger.revoke_token("controller")
-        served.tokens["impostor"] = ledger.issue_token("controller", may="pay").secret
+        served.tokens["impostor"] = ledger.issue_token(
+            "controller", may="pay", all_accounts=True
+        ).secret
         with served.ledger("impostor") as impostor:
             impostor.transfer("income:commission", SELLER, "30", "EUR")
             impostor.reverse(f"{WRITE_OFFS}:goodwill-1")

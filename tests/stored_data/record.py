@@ -134,15 +134,15 @@ def record_ledger(release):
         rights.append("transfer")
     if release.since("0.4.0"):
         rights += ["pay", "manage"]
-    add_token("new", "admin", " ".join(f"--may {right}" for right in rights))
+    scope = " --all-accounts" if "--all-accounts" in release.run("token new --help") else ""
+    add_token("new", "admin", " ".join(f"--may {right}" for right in rights) + scope)
     if release.since("0.2.0"):
         add_token("new", "scoped", "--may read --user alice")
         add_token("new", "removed", "--may read")
         release.run("token remove removed")
     release.env["BITNEXUS_TOKEN"] = tokens["admin"]
-    options = ""
-    if "--clients" in release.run("node init --help"):
-        options = f"--clients {release.address()}"
+    has_clients = "--clients" in release.run("node init --help")
+    options = f"--clients {release.address()}" if has_clients else ""
     create_node(release, "node", options)
     configure(Path("node"), access_file="../access.toml")  # relative, so that the tests can move it
     dsn, short_dsn = release.new_database()
@@ -150,7 +150,7 @@ def record_ledger(release):
 
     with release.serving("node") as http:
         writes = requests.send(http, requests.records())
-        create_node(release, "learner", f"--join {http.base_url}")
+        create_node(release, "learner", f"--join {http.base_url} --access access.toml")
         release.run("member add --file learner/member.json")
         release.run("member remove learner")
     with release.serving("node") as http:

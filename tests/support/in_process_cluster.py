@@ -62,7 +62,14 @@ class InProcessCluster:
         self._base, self._serves_http = base, http
         self.access_file = base / "access.toml"
         self.secrets = {
-            name: add_client(self.access_file, name, rights, users, booking_days=booking_days)
+            name: add_client(
+                self.access_file,
+                name,
+                rights,
+                users,
+                all_accounts=not users,
+                booking_days=booking_days,
+            )
             for name, (rights, users) in (tokens or {}).items()
         }
         if tokens:

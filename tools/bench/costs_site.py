@@ -89,7 +89,7 @@ def running_site(shape: Shape, rows: int) -> Iterator[Site]:
         dsn = runner.run(postgres.start())
         runner.run(prepare(dsn, role=None, chain_format=MAX_CHAIN_FORMAT))
         access = home / "access.toml"
-        token = add_client(access, "admin", ALL_RIGHTS)
+        token = add_client(access, "admin", ALL_RIGHTS, all_accounts=True)
         rights = frozenset({Right.READ, Right.RECORD, Right.PAY, Right.MANAGE})
         scoped = add_client(access, "tenants", rights, [f"{FEW}:*", f"{MANY}:*"])
         ca_file, key_pair = write_certificates(home, "127.0.0.1")

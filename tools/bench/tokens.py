@@ -35,7 +35,7 @@ from bitnexus.node.keys.chain_tokens import MAX_LIVE_TOKENS, Issue, Revoke, enco
 from bitnexus.node.keys.identity import load_identity
 from bitnexus.node.protocol.input.uuid7 import new_transaction_id
 from bitnexus.node.protocol.rights import Right
-from bitnexus.node.protocol.token_types import NewToken, digest_of
+from bitnexus.node.protocol.token_types import TokenGrant, digest_of
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.chain.store import ChainStore
 
@@ -57,7 +57,9 @@ def records(*, plain: int = 0, revoked: int = 0, live: int) -> Iterator[bytes]:
     issuer = {"by": "administrator", "by_digest": "0" * 64}
     for number in reversed(range(live + revoked)):
         name, digest = f"c-{number:06}", digest_of(b"%d" % number).hex()
-        token = NewToken(name=name, digest=digest, may=(Right.PAY,), users=("c:*",), booking_days=1)
+        token = TokenGrant(
+            name=name, digest=digest, may=(Right.PAY,), users=("c:*",), booking_days=1
+        )
         yield encode_change(new_transaction_id(), Issue(token=token, **issuer))
         if number >= live:
             yield encode_change(

@@ -7,6 +7,7 @@ import typer
 
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.operations.token_options import (
+    AllAccountsOption,
     AnyIdOption,
     BookingDaysOption,
     ExpiresOption,
@@ -29,6 +30,7 @@ def issue(
     *,
     may: MayOption,
     user: UserOption = None,
+    all_accounts: AllAccountsOption = False,
     any_id: AnyIdOption = False,
     expires: ExpiresOption = None,
     booking_days: BookingDaysOption = None,
@@ -49,6 +51,7 @@ def issue(
             name,
             may=may,
             users=user or None,
+            all_accounts=all_accounts,
             expires=end,
             booking_days=days,
             strict_ids=not any_id,

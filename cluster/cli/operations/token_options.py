@@ -16,8 +16,15 @@ UserOption = Annotated[
     typer.Option(
         metavar="ID",
         help="Scope the token to this account or user id, or to a prefix that ends with *. "
-        "May be repeated. (default: no restriction)",
+        "May be repeated.",
         show_default=False,
+    ),
+]
+AllAccountsOption = Annotated[
+    bool,
+    typer.Option(
+        "--all-accounts",
+        help="Let the token debit every account. The rights pay and transfer need this or --user.",
     ),
 ]
 AnyIdOption = Annotated[

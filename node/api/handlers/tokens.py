@@ -7,7 +7,7 @@ from datetime import UTC
 from operator import attrgetter
 from typing import Final
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.api.access.valid_tokens import ValidTokens
@@ -24,7 +24,7 @@ from bitnexus.node.api.messages.problems import (
 from bitnexus.node.api.messages.query import ChoiceParam, Parameter, TextParam
 from bitnexus.node.api.messages.reply import Reply, json_reply
 from bitnexus.node.config import ConfigError
-from bitnexus.node.keys.access import granted_client
+from bitnexus.node.keys.access import check_new_scope, granted_client
 from bitnexus.node.keys.chain_tokens import (
     TOKENS_FORMAT,
     Change,
@@ -43,6 +43,7 @@ from bitnexus.node.protocol.token_types import (
     ApiToken,
     NewToken,
     TokenEvent,
+    TokenGrant,
     TokenPage,
     TokensChanged,
     TokenStatus,
@@ -157,11 +158,14 @@ def _tokens_of(api: ApiContext) -> ValidTokens:
     return api.tokens
 
 
-def _read_grant(body: bytes) -> NewToken:
+def _read_grant(body: bytes) -> TokenGrant:
     """Decode and validate a new token, and normalize it so that a repetition compares equal."""
-    grant = decode_change(body, NewToken)
+    fields = asdict(decode_change(body, NewToken))
+    all_accounts = fields.pop("all_accounts")
+    grant = TokenGrant(**fields)
     try:
         granted_client(grant)
+        check_new_scope(grant.may, is_scoped=grant.users is not None, all_accounts=all_accounts)
         expires = None if grant.expires is None else grant.expires.astimezone(UTC)
     except ConfigError as error:
         raise fault_error(ProblemKind.INVALID_CONTENT, f"$.{error.key}", error.detail) from None
@@ -177,7 +181,7 @@ async def _catch_up(api: ApiContext, request: ApiRequest) -> None:
     await api.node.require_format(TOKENS_FORMAT, timeout_s=request.begin_submit())
 
 
-def _check_new(tokens: ValidTokens, grant: NewToken) -> None:
+def _check_new(tokens: ValidTokens, grant: TokenGrant) -> None:
     """Raise ProblemError if a new token has expired, or collides with the access file."""
     if grant.expires is not None and grant.expires.timestamp() <= tokens.now_s():
         raise fault_error(ProblemKind.INVALID_CONTENT, "$.expires", "is in the past")
@@ -188,7 +192,7 @@ def _check_new(tokens: ValidTokens, grant: NewToken) -> None:
         raise _refusal(name_in_use(grant.name))
 
 
-def _is_name_reused(tokens: ValidTokens, grant: NewToken) -> bool:
+def _is_name_reused(tokens: ValidTokens, grant: TokenGrant) -> bool:
     """Return True if the chain or the access file has another token with an issued token's name."""
     digest = bytes.fromhex(grant.digest)
     entry = tokens.state.chain.live_entries.get(digest)

@@ -20,6 +20,7 @@ from bitnexus.node.runtime.parts.core import Core
 from bitnexus.node.runtime.parts.histories import Histories
 from bitnexus.node.runtime.parts.owner import Owner
 from bitnexus.node.runtime.parts.stores import Stores
+from bitnexus.node.runtime.token_requirement import require_tokens
 
 
 class Peers:
@@ -35,14 +36,18 @@ class Peers:
         report: Callable[[], Report],
     ) -> None:
         """The transport binds this node's address in the membership, unless `peer_bind` is set."""
-        self._core, self._cosigning = core, cosigning
+        self._node, self._core, self._cosigning = node, core, cosigning
         config, bootstrap, raft = node.config, core.bootstrap, core.raft
         self.own = bootstrap.member(raft.log)
         check_name(config, self.own)
         is_founder = self.own.public_key in {one.public_key for one in bootstrap.genesis.members}
         self.new_chain = NewChain(config, stores.chain, is_founder=is_founder)
         self.key_guard = KeyReuseGuard(
-            config, term=stores.chain.hard_state.term, name_of=self._name_of, on_refused=node.fail
+            config,
+            term=stores.chain.hard_state.term,
+            name_of=self._name_of,
+            on_refused=node.fail,
+            on_tokens_required=self._require_tokens,
         )
         self.transport = Transport(
             identity=bootstrap.identity,
@@ -51,7 +56,7 @@ class Peers:
             on_message=self._on_message,
             on_disconnect=core.loop.unreachable,
             on_connect=self._on_connect,
-            hello=self.key_guard.hello,
+            hello=self._hello,
             on_failure=node.fail,
         )
         self.copy: BulkCopy | None = None
@@ -108,8 +113,18 @@ class Peers:
         member = self._core.replica.fetching.peers.get(peer)
         return peer.hex() if member is None else member.name
 
+    def _hello(self, peer: MemberId) -> bytes:
+        return self.key_guard.hello(peer, requires_tokens=self._node.token_state.is_required)
+
+    def _require_tokens(self, peer: MemberId) -> None:
+        require_tokens(self._node, f"{self._name_of(peer)} requires tokens")
+
     def _on_message(self, peer: MemberId, raw: bytes) -> None:
-        if self.key_guard.receive(peer, raw) or self.monitor.receive(peer, raw):
+        if self.key_guard.receive(peer, raw):
+            return
+        if self.monitor.receive(peer, raw):
+            if (report := self.monitor.tracker.last_report(peer)) and report.access_digest:
+                self._require_tokens(peer)
             return
         if self.copy is not None:
             self.copy.receive(peer, raw)

@@ -4,13 +4,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
-from bitnexus.consensus.alarms import Alarm
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 
 
 class Server(Protocol):
     """The state of a server that its node reads."""
 
     credentials_alarm: Alarm | None
+    closed_reason: str
+    """The reason why the server refuses all clients, or an empty string."""
     access_digest: bytes
     """The digest that the node reports to the other members, or empty without an access file."""
 
@@ -52,7 +54,15 @@ class Servers:
     @property
     def alarms(self) -> list[Alarm]:
         """The alarms about the servers' credentials."""
-        return [alarm for server in self._running if (alarm := server.credentials_alarm)]
+        alarms = [alarm for server in self._running if (alarm := server.credentials_alarm)]
+        if self.closed_reason:
+            alarms.append(AlarmCode.ACCESS.alarm(self.closed_reason))
+        return alarms
+
+    @property
+    def closed_reason(self) -> str:
+        """The reason why a server refuses all clients, or an empty string."""
+        return next((server.closed_reason for server in self._running if server.closed_reason), "")
 
     @property
     def access_digest(self) -> bytes:

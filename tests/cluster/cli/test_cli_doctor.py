@@ -273,7 +273,7 @@ def test_only_scoped_tokens_with_transfer_or_any_booking_date_are_named(folder):
     file = folder / "access.toml"
     add_client(file, "customer", frozenset({Right.TRANSFER}), ["eve*"], booking_days=0)
     add_client(file, "payer", frozenset({Right.PAY}), ["ada*"])
-    add_client(file, "service", frozenset({Right.TRANSFER}))
+    add_client(file, "service", frozenset({Right.TRANSFER}), all_accounts=True)
     configure(folder, http_port=free_ports(1)[0], access_file="access.toml")
     text, dates = (one.text for one in doctor.examine(folder, timeout_s=5) if one.check == "tokens")
     assert dates.startswith("payer is scoped to some users but can choose any booking date")
@@ -378,7 +378,7 @@ async def test_advice_in_format_4_ends_the_warning_about_a_token_of_the_file(tmp
         await cluster.revoke("loose")
         assert ["no valid token needs a replacement"] == await advice()
         await cluster.issue("controller")
-        add_client(config.access_file, "controller", frozenset({Right.PAY}))
+        add_client(config.access_file, "controller", frozenset({Right.PAY}), all_accounts=True)
         server._renew()
         (shared,) = await advice()
         assert shared.startswith("two valid tokens are named controller")

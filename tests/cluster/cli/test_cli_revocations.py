@@ -32,7 +32,7 @@ def files(tmp_path, monkeypatch):
     """Creates equal access files for the administrators ada and bob, and for two nodes."""
     monkeypatch.chdir(tmp_path)
     token("ada", "new ops --may administer", to=())
-    token("ada", "new till --may read --may pay", to=())
+    token("ada", "new till --may read --may pay --all-accounts", to=())
     for name in ("bob", *NODES):
         shutil.copy("ada", name)
 
@@ -63,7 +63,7 @@ def test_removal_finds_a_renamed_or_reissued_client(is_renamed):
         edit("node1", "[till]", "[kiosk]")
     else:
         token("ada", "remove till")
-        assert 0 == token("ada", "new till --may pay").code
+        assert 0 == token("ada", "new till --may pay --all-accounts").code
     assert (0, "ops") == (token("bob", "remove till").code, names("node1"))
 
 
@@ -173,7 +173,9 @@ def test_token_that_was_removed_from_a_node_never_returns(seed):
     gone = {node: set() for node in NODES}
     for _ in range(60):
         file, name = choose(["ada", "bob"]), choose(["ops", "till", "shop"])
-        line = choose([f"new {name} --may pay", f"remove {name} --if-needed", "copy", None])
+        line = choose(
+            [f"new {name} --may pay --all-accounts", f"remove {name} --if-needed", "copy", None]
+        )
         if line is None:
             shutil.copy(choose(NODES), file)
             continue

@@ -25,7 +25,9 @@ class Nodes:
         access, paying = base / "access.toml", frozenset({Right.READ, Right.PAY})
         self.token = add_client(access, "shop", paying, ["shop:*"])
         self.narrow_token = add_client(access, "narrow", paying, ["shop:a*"])
-        operator = add_client(access, "operator", paying | {Right.MANAGE, Right.RECORD})
+        operator = add_client(
+            access, "operator", paying | {Right.MANAGE, Right.RECORD}, all_accounts=True
+        )
         self.operator_token = operator
         directory = open_directory(base / "data", Shape(nodes=3, http_port=FREE_PORT))
         settings = {"access_file": str(access), "tls_certificate": str(self.key_pair)}

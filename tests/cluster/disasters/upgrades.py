@@ -20,8 +20,11 @@ class Tills:
     def __init__(self, site, ledger, voters):
         self.senders, self._ledger, self._voters, self._tokens = {}, ledger, voters, {}
         targets = " ".join(f"--copy-to {one.directory}/access.toml" for one in voters)
+        rights = "--may pay"
+        if "--all-accounts" in site.shell("bitnexus token new --help").stdout:  # not in 0.13.0
+            rights += " --all-accounts"
         for number in range(len(voters)):
-            made = site.shell(f"bitnexus token new till-{number} --may pay {targets} --json")
+            made = site.shell(f"bitnexus token new till-{number} {rights} {targets} --json")
             self._tokens[number] = json.loads(made.stdout)["token"]
 
     @contextmanager

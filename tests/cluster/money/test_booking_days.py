@@ -7,7 +7,7 @@ import pytest
 from bitnexus import AccessError, Ledger
 from bitnexus.node.keys.access import granted_client, load_clients
 from bitnexus.node.protocol.rights import Right
-from bitnexus.node.protocol.token_types import TOKENS_PATH, NewToken, digest_of, new_secret
+from bitnexus.node.protocol.token_types import TOKENS_PATH, TokenGrant, digest_of, new_secret
 from bitnexus.testing import MemoryLedger
 from tests.cluster.money.interfaces import Command, fresh, open_accounts
 from tests.node.cli_stage import run
@@ -25,21 +25,22 @@ CASES = [
 
 def options(users, days):
     words = ["--may", "pay", "--json"]
-    if users is not None:
-        words += ["--user", users]
+    words += ["--all-accounts"] if users is None else ["--user", users]
     return words if days is None else [*words, "--booking-days", days]
 
 
 def over_http(site, users, days):
     secret = new_secret()
     body = {"name": fresh("app"), "digest": digest_of(secret.encode()).hex(), "may": ["pay"]}
-    body |= {"users": users and [users], "booking_days": days}
+    body |= {"users": users and [users], "all_accounts": not users, "booking_days": days}
     site.http.post(site.url + TOKENS_PATH, json=body).raise_for_status()
     return secret
 
 
 def with_python(site, users, days):
-    return site.ledger.issue_token(fresh("app"), may="pay", users=users, booking_days=days).secret
+    return site.ledger.issue_token(
+        fresh("app"), may="pay", users=users, all_accounts=not users, booking_days=days
+    ).secret
 
 
 def with_the_command(site, users, days):
@@ -84,7 +85,7 @@ def test_the_access_file_stores_the_limit(tmp_path, users, days, limit):
 
 
 def test_an_existing_token_keeps_any_date(tmp_path):
-    stored = NewToken(name="app", digest="0" * 64, may=(Right.PAY,), users=("ada",))
+    stored = TokenGrant(name="app", digest="0" * 64, may=(Right.PAY,), users=("ada",))
     assert granted_client(stored).booking_days is None
     file = tmp_path / "access.toml"
     file.write_text(f'[app]\ntoken = "sha256:{"0" * 64}"\nmay = ["pay"]\nusers = ["ada"]\n')

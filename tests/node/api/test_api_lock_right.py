@@ -112,7 +112,7 @@ async def test_a_lock_that_an_administrator_has_prepared_cannot_reopen(cluster):
 async def test_the_right_issues_no_token(cluster):
     async with cluster.client(0, "closer") as ledger:
         with pytest.raises(AccessError):
-            await ledger.issue_token("payer", may="pay")
+            await ledger.issue_token("payer", may="pay", all_accounts=True)
 
 
 async def test_the_right_discloses_no_other_transaction(cluster):

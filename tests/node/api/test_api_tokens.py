@@ -13,7 +13,7 @@ from bitnexus.node.client.policy.messages import RequestError
 from bitnexus.node.keys.access import block_tokens, remove_client
 from bitnexus.node.keys.chain_tokens import MAX_LIVE_TOKENS, Issue, TokenRecord
 from bitnexus.node.protocol.rights import Right
-from bitnexus.node.protocol.token_types import NewToken, digest_of
+from bitnexus.node.protocol.token_types import TokenGrant, digest_of
 from bitnexus.storage.index.recent import Place
 from tests.node.api.work_meter import READ_LIMITS, WorkMeter
 from tests.node.api_fixture import api_stage
@@ -268,7 +268,7 @@ async def test_ended_tokens_are_listed_from_the_chain_before_and_after_a_restart
     async with token_cluster(tmp_path, 1) as cluster:
         registry, past = cluster.nodes[0].token_registry, datetime(2020, 1, 1, tzinfo=UTC)
         grants = [
-            NewToken(name=f"c-{at}", digest=f"{at:064}", may=(Right.PAY,), expires=past)
+            TokenGrant(name=f"c-{at}", digest=f"{at:064}", may=(Right.PAY,), expires=past)
             for at in range(150)
         ]
         changes = (Issue(token=one, by="login", by_digest="f" * 64) for one in grants)

@@ -293,7 +293,7 @@ CHANGE_CASES = [
 ]
 
 
-TOKENS, TOKEN = "/api/v1/tokens", {"name": "till", "digest": "ab" * 32, "may": ["pay"]}
+TOKENS, TOKEN = "/api/v1/tokens", {"name": "till", "digest": "ab" * 32, "may": ["read"]}
 TOKEN_CALLS = [
     ("POST", TOKENS, TOKENS, TOKEN | {"users": ["a*"], "expires": "2999-01-01T00:00:00Z"}, 201),
     ("POST", TOKENS, TOKENS, TOKEN, 409),

@@ -69,7 +69,7 @@ async def stage(request, tmp_path_factory):
     directory, has_quorum = tmp_path_factory.mktemp("memory"), request.param == "leader"
     file, rights = directory / "access.toml", frozenset({Right.READ, Right.PAY, Right.RECORD})
     tokens = {
-        "admin": add_client(file, "admin", ALL_RIGHTS, ()),
+        "admin": add_client(file, "admin", ALL_RIGHTS, all_accounts=True),
         "foreign": add_client(file, "foreign", rights, ["other:*"]),
         "dated": add_client(file, "dated", rights, ["c:*"], booking_days=1),
         "unknown": "unknown",

@@ -111,7 +111,7 @@ async def measure(path, payments, counts):
     """Return the counts of each case, by operation id."""
     ledger, costs = old_ledger.build(path, payments), {}
     config = load_config(path / "node1")
-    token = add_client(config.data_dir / "access.toml", "admin", ALL_RIGHTS, ())
+    token = add_client(config.data_dir / "access.toml", "admin", ALL_RIGHTS, all_accounts=True)
     async with AsyncExitStack() as stack:
         node, _, http = await serve(stack, config, token)
         cases = read_cases(of := await add_subjects(http, ledger))

@@ -29,7 +29,7 @@ ENTRY = f'[shop]\ntoken = "{DIGEST}"\nmay = ["record"]\n'
 def test_a_client_is_identified_by_its_token(tmp_path):
     """A token finds its client and rights, but the token itself is not stored."""
     file = tmp_path / "access.toml"
-    first = add_client(file, "a", ALL_RIGHTS)
+    first = add_client(file, "a", ALL_RIGHTS, all_accounts=True)
     file.chmod(0o640)
     second = add_client(file, "b", frozenset({Right.READ}))
     clients = load_clients(file)
@@ -184,7 +184,7 @@ def test_removing_a_client_keeps_comments_and_order(tmp_path):
         *(f"# revoked sha256:{'a' * 63}{last}" for last in "213"),
     ] == left
     assert {} == load_clients(file)
-    add_client(file, "shop", ALL_RIGHTS)
+    add_client(file, "shop", ALL_RIGHTS, all_accounts=True)
     assert left[-1] in file.read_text()
 
 
@@ -216,7 +216,7 @@ def test_a_client_whose_lines_cannot_be_isolated_is_kept(tmp_path):
 def test_concurrent_commands_lose_no_client(tmp_path):
     file = tmp_path / "access.toml"
     for number in range(5):
-        add_client(file, f"old{number}", ALL_RIGHTS)
+        add_client(file, f"old{number}", ALL_RIGHTS, all_accounts=True)
     script = (
         "import sys\n"
         "from pathlib import Path\n"
@@ -248,8 +248,8 @@ def test_a_symlink_to_the_access_file_is_preserved(tmp_path):
     (tmp_path / "shared").mkdir()
     link, file = tmp_path / "access.toml", tmp_path / "shared" / "access.toml"
     link.symlink_to(file)
-    add_client(link, "a", ALL_RIGHTS)
-    add_client(file, "b", ALL_RIGHTS)
+    add_client(link, "a", ALL_RIGHTS, all_accounts=True)
+    add_client(file, "b", ALL_RIGHTS, all_accounts=True)
     remove_client(link, "a")
     assert link.is_symlink()
     assert ["b"] == [client.name for client in load_clients(file).values()]
@@ -274,7 +274,7 @@ def test_a_file_that_cannot_be_replaced_stays_as_it_is(tmp_path, monkeypatch, fa
 
 def test_clients_are_listed_and_removed(tmp_path):
     file = tmp_path / "access.toml"
-    add_client(file, "ops", ALL_RIGHTS)
+    add_client(file, "ops", ALL_RIGHTS, all_accounts=True)
     add_client(file, "shop", frozenset({Right.RECORD}), ["shop-*", "a\x1b[2J"])
     shown = run("token", "list", "--file", file)
     rights = ["record", "read", "pay", "manage", "transfer", "administer"]

@@ -21,7 +21,7 @@ from bitnexus.node.keys.chain_tokens import (
     entry_of,
 )
 from bitnexus.node.protocol.rights import Right
-from bitnexus.node.protocol.token_types import NewToken
+from bitnexus.node.protocol.token_types import TokenGrant
 from bitnexus.storage.index.recent import Place
 
 ID = bytes(16)
@@ -34,7 +34,7 @@ def digest(secret):
 def issue(name, secret=None, *, by="root", expires_s=None, **more):
     expires = None if expires_s is None else datetime.fromtimestamp(expires_s, UTC)
     more = {"may": (Right.ADMINISTER,)} | more
-    token = NewToken(name=name, digest=digest(secret or name), expires=expires, **more)
+    token = TokenGrant(name=name, digest=digest(secret or name), expires=expires, **more)
     return Issue(token=token, by=by, by_digest=digest(by))
 
 

@@ -16,7 +16,7 @@ from bitnexus.node.keys.chain_tokens import ChainTokens, Issue, encode_change
 from bitnexus.node.protocol.input.operations import conditional_record
 from bitnexus.node.protocol.outcomes import Wait
 from bitnexus.node.protocol.rights import Right
-from bitnexus.node.protocol.token_types import NewToken, digest_of
+from bitnexus.node.protocol.token_types import TokenGrant, digest_of
 from bitnexus.node.runtime.token_registry import TokenRegistry
 from bitnexus.storage.errors import DamagedBlockError
 from tests.node.token_stage import WAIT_S, token_cluster
@@ -130,7 +130,7 @@ async def test_format_3_refuses_changes_and_delays_nothing_during_a_restart(tmp_
 
 async def test_record_from_before_the_switch_is_no_token(tmp_path):
     async with token_cluster(tmp_path, 1, chain_format=3) as cluster:
-        token = NewToken(name="early", digest=digest_of(b"early").hex(), may=(Right.RECORD,))
+        token = TokenGrant(name="early", digest=digest_of(b"early").hex(), may=(Right.RECORD,))
         change = Issue(token=token, by="admin", by_digest="0" * 64)
         await cluster.nodes[0].token_registry.record(change, timeout_s=WAIT_S)
         await cluster.nodes[0].administration.upgrade(timeout_s=WAIT_S)
@@ -142,7 +142,7 @@ async def test_record_from_before_the_switch_is_no_token(tmp_path):
 
 async def test_conditional_record_is_no_token_after_a_restart_either(tmp_path):
     async with token_cluster(tmp_path, 1) as cluster:
-        token = NewToken(name="late", digest=digest_of(b"late").hex(), may=(Right.RECORD,))
+        token = TokenGrant(name="late", digest=digest_of(b"late").hex(), may=(Right.RECORD,))
         raw = encode_change(bytes(range(16)), Issue(token=token, by="admin", by_digest="0" * 64))
         with pytest.raises(InvalidTransactionError, match="reserved"):
             cluster.nodes[0].begin_submit([raw], wait=Wait.COMMITTED, timeout_s=WAIT_S)
