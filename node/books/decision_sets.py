@@ -21,6 +21,7 @@ from bitnexus.consensus.accounts.operations import Capture, FollowUp, TransferTe
 from bitnexus.consensus.accounts.results import Decision, count_plain
 from bitnexus.consensus.block import Block
 from bitnexus.node.books.account_views import Original, Recorded, is_hold
+from bitnexus.node.books.all_follow_ups import AllFollowUps
 from bitnexus.node.books.decision_reads import (
     READ_AHEAD_BYTES,
     STEP_ROWS,
@@ -57,6 +58,8 @@ class _FollowUps(NamedTuple):
     high: Place
     oldest: int | None = None
     """The number of follow-ups from the oldest on. None selects only the newest."""
+    every: AllFollowUps | None = None
+    """If set, the oldest follow-ups include the declined follow-ups."""
 
     @property
     def subject(self) -> str:
@@ -227,12 +230,16 @@ class DecisionSet:
         return found if _ends_transfer(found) else None
 
     async def follow_ups(
-        self, transfer: Recorded, index: int, after: Place | None
+        self, transfer: Recorded, index: int, after: Place | None, every: AllFollowUps | None
     ) -> AsyncGenerator[tuple[Recorded, DecisionSet]]:
-        """Yield a transfer's accepted follow-ups up to block `index`, each with its set."""
+        """Yield a transfer's follow-ups up to block `index`, each with its set.
+
+        Without `every`, yield only the accepted follow-ups.
+        """
 
         def oldest(one: Recorded) -> _FollowUps | None:
-            return _oldest(one, index, _STEP_FOLLOW_UPS)
+            accepted = _oldest(one, index, _STEP_FOLLOW_UPS)
+            return accepted and accepted._replace(every=every)
 
         if (wanted := oldest(transfer)) is None:
             return
@@ -240,14 +247,20 @@ class DecisionSet:
             await self._locate_with_peers(wanted, transfer, oldest)
             places = self._located[wanted]
             for place in places:
-                yield await self._at(place, wanted.subject), self
+                follow_up = await self._at(place, "" if every else wanted.subject)
+                if _source_id(follow_up.decision) == wanted.transfer_id:
+                    yield follow_up, self
             if len(places) < _STEP_FOLLOW_UPS:
                 return
             after = places[-1]
-        listed = self._reader.listed(wanted.subject, after, wanted.high, _STEP_FOLLOW_UPS)
+        if every is None:
+            listed = self._reader.listed(wanted.subject, after, wanted.high, _STEP_FOLLOW_UPS)
+        else:
+            listed = every.listed(wanted.transfer_id, after, index)
         async with aclosing(in_sets(self._reader, listed, _STEP_FOLLOW_UPS)) as rest:
             async for _, follow_up, related in rest:
-                yield follow_up, related
+                if _source_id(follow_up.decision) == wanted.transfer_id:
+                    yield follow_up, related
 
     async def _follow_up(
         self, recorded: Recorded, select: Callable[[Recorded], _FollowUps | None]
@@ -268,13 +281,16 @@ class DecisionSet:
         for one in (wanted, *map(select, self._peers_of(row.decision))):
             if one is not None and one not in self._located:
                 await charge(ENTRY_BYTES)
-                self._located[one] = self._locate(one)
+                self._located[one] = await self._locate(one)
                 places += self._located[one]
         refund_to(start)
         await self._read_ahead(places)
 
-    def _locate(self, wanted: _FollowUps) -> list[Place]:
+    async def _locate(self, wanted: _FollowUps) -> list[Place]:
         """Search forwards first, which skips the part of the index that precedes the transfer."""
+        if wanted.every and wanted.oldest:
+            index = wanted.high.index - 1
+            return await wanted.every.places(wanted.transfer_id, wanted.low, index, wanted.oldest)
         subject, listed = wanted.subject, self._reader.queries.listed
         places = listed(subject, after=wanted.low, limit=wanted.oldest or 2, newest_first=False)
         places = [place for place in places if place < wanted.high]

@@ -21,7 +21,13 @@ from bitnexus.node.books.account_views import (
     transfer_view,
 )
 from bitnexus.node.books.date_reads import PLACES, DateReader
-from bitnexus.node.books.decision_reads import STEP_ROWS, DecisionReader, place_of, state_in
+from bitnexus.node.books.decision_reads import (
+    STEP_ROWS,
+    DecisionReader,
+    just_before,
+    place_of,
+    state_in,
+)
 from bitnexus.node.books.decision_sets import DecisionSet, in_sets
 from bitnexus.node.books.read_budget import ENTRY_BYTES, Encoded, charge, search_budget
 from bitnexus.node.index.date_messages import ReadHolds, ReadIncoming
@@ -31,6 +37,7 @@ from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.subjects import (
     ACCOUNT,
     DEADLINE_SHIFT,
+    TRANSFER,
     incoming_subject,
 )
 
@@ -58,15 +65,15 @@ class HoldReader:
     ) -> tuple[Encoded, Place | None]:
         """Return an account's open holds, newest first, and the position to continue before.
 
-        A hold is listed at the entry that began to reserve the account's money for it. That is an
-        increase if the account is a source that gave nothing at first. The date index lists these
-        entries, so a page reads neither the captures nor the other entries between its holds.
+        A hold is listed at the entry since which it reserves the account's money. That is an
+        increase if the account gave nothing at first, or if its share was released. The date index
+        lists these entries, so a page reads none of the other entries between its holds.
         """
         state = await self._decisions.state(name, index)
         if state is None or not state.held:
             return [], None
         high, places = before or Place(index + 1, 0), None
-        if state.version > STEP_ROWS:
+        if state.version > STEP_ROWS or before is not None:
             request = ReadHolds(index, (name, state.version), high, limit + 1)
             places = await self._dates.indexed(request, PLACES)
         if places is None:
@@ -102,10 +109,12 @@ class HoldReader:
                         units = _reserved(decision.itemized or decision.postings, state)
                         units = units if decision.status is TransferStatus.HELD else -units
                         unexplained -= units
-                        is_first = is_hold(decision) or (
-                            0 < units == _reserved(remainder_of(decision, change), state)
-                        )
-                        if is_first and _reserved(remainder_of(decision, current), state):
+                        if (
+                            change.transfer not in holds
+                            and _begins_to_reserve(decision, state)
+                            and _reserved(remainder_of(decision, current), state)
+                            and not (newest and await self._begins_again(newest, state, high))
+                        ):
                             view = await _hold_view(recorded, newest, related, scope)
                             holds[change.transfer] = budget.encode(view)
                 if unexplained == 0:
@@ -113,6 +122,19 @@ class HoldReader:
                 if len(holds) == limit or budget.is_spent:
                     return list(holds.values()), place
         return list(holds.values()), None
+
+    async def _begins_again(self, newest: Recorded, state: AccountState, since: Place) -> bool:
+        """Return True if an earlier page has listed a hold, at a follow-up from `since` on."""
+        change, end = newest.decision.status_change, place_of(newest)
+        assert change is not None, "the follow-up was accepted"
+        if end < since:
+            return False
+        listed = self._decisions.listed(TRANSFER + change.transfer.hex(), just_before(since), end)
+        async with aclosing(listed):
+            async for _, follow_up in listed:
+                if _begins_to_reserve(follow_up.decision, state):
+                    return True
+        return _begins_to_reserve(newest.decision, state)
 
     async def incoming(
         self, name: str, index: int, *, after: IncomingKey | None, limit: int, scope: Scope
@@ -198,6 +220,16 @@ def _open_hold_id(decision: Decision) -> bytes | None:
     """Return the id of the hold that a decision has opened, or has changed and left open."""
     change = decision.status_change
     return change.transfer if change and change.status is TransferStatus.HELD else None
+
+
+def _begins_to_reserve(decision: Decision, state: AccountState) -> bool:
+    """Return True if a hold reserved nothing of an account before a decision, and does after it."""
+    if decision.status is not TransferStatus.HELD:
+        return False
+    remainder = remainder_of(decision, None if is_hold(decision) else decision.status_change)
+    return (
+        0 < _reserved(decision.itemized or decision.postings, state) == _reserved(remainder, state)
+    )
 
 
 def _reserved(postings: Iterable[Posting], state: AccountState) -> int:

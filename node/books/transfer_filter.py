@@ -9,9 +9,10 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from bitnexus.consensus.accounts.amounts import to_atoms
-from bitnexus.consensus.accounts.operations import FollowUp, Posting
+from bitnexus.consensus.accounts.operations import Capture, FollowUp, Posting, Reverse
 from bitnexus.node.books.account_views import Recorded
-from bitnexus.node.books.decision_sets import DecisionSet
+from bitnexus.node.books.decision_reads import place_of
+from bitnexus.node.books.decision_sets import DecisionSet, changeable_id
 from bitnexus.node.books.metadata_filter import MetadataFilter
 from bitnexus.node.books.read_budget import charge
 
@@ -44,7 +45,9 @@ class TransferFilter:
         """Return True if a transfer matches. Lookups count towards the page's budget."""
         if self._days and not self._days[0] <= recorded.date <= self._days[1]:
             return False
-        if self._selects_posting and not any(map(self._is_wanted, recorded.decision.postings)):
+        if self._selects_posting and not any(
+            map(self._is_wanted, await _searched_postings(recorded, related))
+        ):
             return False
         if not self._memos and not self._metadata:
             return True
@@ -69,15 +72,43 @@ class TransferFilter:
         return not self._metadata or self._metadata.matches(*(one.decision for one in line))
 
 
+async def _searched_postings(recorded: Recorded, related: DecisionSet) -> Sequence[Posting]:
+    """Return a transfer's postings. A decline without postings is searched by its request."""
+    decision, terms = recorded.decision, recorded.decision.operation.terms
+    if decision.reason is None or decision.postings:
+        return decision.postings
+    if (draw := terms.options.draw) is not None:
+        bounds = filter(None, (draw.at_least, draw.up_to))
+        return [Posting(draw.target, amount, draw.currency) for amount in bounds]
+    assert isinstance(terms, FollowUp), "every other transfer has postings"
+    if terms.options.postings or (original := await _original(recorded, related)) is None:
+        return terms.options.postings
+    postings = original.decision.postings
+    if terms.amount is not None:
+        return [Posting(one.account, terms.amount, one.currency) for one in postings]
+    return postings if isinstance(terms, Capture | Reverse) else ()
+
+
 async def _with_originals(recorded: Recorded, related: DecisionSet) -> list[Recorded]:
-    """Return a transfer, and the originals that it inherits from. A decline inherits nothing."""
+    """Return a transfer, and the originals whose memo and metadata it also matches."""
     line = [recorded]
-    while isinstance(line[-1].decision.operation.terms, FollowUp):
-        if line[-1].decision.reason is not None:
-            break
-        await charge(_LOOKUP_BYTES)
-        line.append(await related.known_source(line[-1].decision))
+    while (original := await _original(line[-1], related)) is not None:
+        line.append(original)
     return line
+
+
+async def _original(recorded: Recorded, related: DecisionSet) -> Recorded | None:
+    """Return a follow-up's original, if it was an accepted hold, transfer or capture by then.
+
+    A decline can name any id, and must not disclose an operation that its reader may not see.
+    """
+    if not isinstance(recorded.decision.operation.terms, FollowUp):
+        return None
+    await charge(_LOOKUP_BYTES)
+    original = await related.source(recorded.decision)
+    if original is None or changeable_id(original.decision) is None:
+        return None
+    return original if place_of(original) < place_of(recorded) else None
 
 
 def _folded(text: str) -> str:

@@ -1,6 +1,6 @@
 """Reads and searches transfers, their follow-ups and groups, as a scope may see them."""
 
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing
 from typing import Final, NamedTuple
 
@@ -24,6 +24,7 @@ from bitnexus.node.books.account_views import (
     kind_shown,
     transfer_view,
 )
+from bitnexus.node.books.all_follow_ups import AllFollowUps
 from bitnexus.node.books.date_reads import PLACES, DateReader
 from bitnexus.node.books.decision_reads import STEP_ROWS, DecisionReader, just_before, place_of
 from bitnexus.node.books.decision_sets import DecisionSet, changeable_id, in_sets
@@ -88,12 +89,30 @@ class SearchKey(NamedTuple):
     path: tuple[Place, ...] = ()
 
 
+type _Heir = tuple[SearchKey, Recorded | None, DecisionSet]
+"""A key at which a search by reference can end, and the transfer to return, if any."""
+
+
+class _Search(NamedTuple):
+    """A search by reference. Without `all_follow_ups`, it adds only those that inherit it."""
+
+    reference: str
+    all_follow_ups: AllFollowUps | None
+    last_index: int
+
+    def omits(self, follow_up: Recorded) -> bool:
+        """Return True if a follow-up and its own follow-ups do not follow their original."""
+        own = follow_up.reference  # not yet inherited
+        return own == self.reference if self.all_follow_ups else own is not None
+
+
 class TransferReader:
     """Serves the queries of transfers."""
 
     def __init__(self, decisions: DecisionReader, dates: DateReader) -> None:
         self._decisions = decisions
         self._dates = dates
+        self._all_follow_ups = AllFollowUps(decisions, dates)
 
     async def get(self, transfer_id: bytes, scope: Scope) -> types.Transfer | None:
         """Return a transfer with its current status, or None if `scope` may not see it."""
@@ -165,18 +184,15 @@ class TransferReader:
         """Return up to `limit` transfers with a reference, and the key to continue after.
 
         The index lists only a transfer's own reference, so each transfer is followed by the
-        follow-ups that inherit it, or by `all_follow_ups`. A follow-up that repeats the reference
-        is returned only at its own position. A page can be short or empty without being the last.
+        follow-ups that inherit it, or by `all_follow_ups`, which include declines. A follow-up that
+        repeats the reference is returned only at its own position. A page can be short or empty
+        without being the last.
         """
-
-        def ends_line(follow_up: Recorded) -> bool:
-            own = follow_up.reference  # not yet inherited
-            return own == reference if all_follow_ups else own is not None
-
         transfers: Encoded = []
         key = start = after or SearchKey(Place(0, 0))
         low = just_before(key.place) if key.skipped else key.place
         index, budget = self._decisions.applied_index(), search_budget()
+        search = _Search(reference, self._all_follow_ups if all_follow_ups else None, index)
         listed = self._decisions.listed(REFERENCE + reference, low, Place(index + 1, 0), limit + 1)
         async with aclosing(in_sets(self._decisions, listed, limit + 1, budget)) as rows:
             async for place, first, related in rows:
@@ -185,16 +201,17 @@ class TransferReader:
                 await charge(ENTRY_BYTES + _scope_check_bytes(first))
                 if await self.is_shown(first, scope, related):
                     resumed = start if place == start.place else SearchKey(place)
-                    lines = self._with_heirs((first,), related, index, resumed, ends_line)
-                    async for line, own_set in lines:
-                        if len(line) == 1 or not ends_line(line[-1]):
+                    heirs = self._with_heirs((first,), related, search, resumed)
+                    async for own_key, found, own_set in heirs:
+                        if found and (
+                            found.decision.reason is None
+                            or await self.is_shown(found, scope, own_set)
+                        ):
                             if len(transfers) == limit:
                                 return transfers, key
-                            view = await _current(line[-1], own_set, index, scope)
+                            view = await _current(found, own_set, index, scope)
                             transfers.append(budget.encode(view))
-                        is_plain = all(one.decision.itemized is None for one in line[1:])
-                        path = () if is_plain else tuple(map(place_of, line[1:]))
-                        key = SearchKey(place, len(line), path)
+                        key = own_key
                         if budget.is_spent:
                             return transfers, key
                 key = SearchKey(place)
@@ -283,7 +300,7 @@ class TransferReader:
     ) -> AsyncGenerator[_Candidate]:
         names = [name.encode(errors="replace") for name in accounts]
         last = before.index - (before.position == 0)
-        bodies = self._decisions.queries.bodies_backwards(last, step)
+        bodies = self._decisions.queries.scan(range(last, 0, -1), step)
         async with aclosing(bodies):
             async for index, body in bodies:
                 end = before.position if index == before.index else None
@@ -327,29 +344,30 @@ class TransferReader:
         return scope is None or any(name in scope for name in await self.parties(decision, related))
 
     async def _with_heirs(
-        self,
-        line: tuple[Recorded, ...],
-        related: DecisionSet,
-        index: int,
-        resumed: SearchKey,
-        ends_line: Callable[[Recorded], bool],
-    ) -> AsyncGenerator[tuple[tuple[Recorded, ...], DecisionSet]]:
+        self, line: tuple[Recorded, ...], related: DecisionSet, search: _Search, resumed: SearchKey
+    ) -> AsyncGenerator[_Heir]:
         """Yield the last transfer of `line` and then its follow-ups, each after its originals.
 
-        `resumed` is relative to that transfer. A follow-up for which `ends_line` is true is
-        yielded without its follow-ups, so that the caller can count the cost of reading it.
+        `resumed` is relative to that transfer. An omitted follow-up yields only its key, so that
+        the caller can count the cost of reading it.
         """
         place, skipped, path = resumed
+        last, own_path = line[-1], tuple(map(place_of, line[1:]))
+        is_omitted = len(line) > 1 and search.omits(last)
         if not skipped:
-            yield line, related
-        if len(line) > 1 and ends_line(line[-1]):
+            is_itemized = any(one.decision.itemized is not None for one in line[1:])
+            key = SearchKey(
+                place, len(line), own_path if is_itemized or search.all_follow_ups else ()
+            )
+            yield key, None if is_omitted else last, related
+        if is_omitted:
             return
         resumed = SearchKey(place, max(0, skipped - 1), path[1:])
-        listed = related.follow_ups(line[-1], index, just_before(path[0]) if path else None)
+        after = just_before(path[0]) if path else None
+        listed = related.follow_ups(last, search.last_index, after, search.all_follow_ups)
         async with aclosing(listed):
             async for follow_up, own_set in listed:
-                longer = (*line, follow_up)
-                async for heir in self._with_heirs(longer, own_set, index, resumed, ends_line):
+                async for heir in self._with_heirs((*line, follow_up), own_set, search, resumed):
                     yield heir
                 resumed = SearchKey(place)
 

@@ -71,6 +71,15 @@ class ReadDeclines(msgspec.Struct, tag=True):
     limit: int
 
 
+class ReadDeclinedFollowUps(msgspec.Struct, tag=True):
+    """Return `Declines.follow_ups`."""
+
+    index: int
+    original: bytes
+    after: Place
+    limit: int
+
+
 class ReadReversed(msgspec.Struct, tag=True):
     """Return `Reversals.among`."""
 
@@ -88,7 +97,8 @@ class ReadOverriddenLock(msgspec.Struct, tag=True):
 
 
 AccountRead = ReadPage | ReadMarks | ReadOverriddenLock
-Read = ReadTotals | ReadDeclines | ReadReversed | ReadHolds | ReadIncoming | AccountRead
+DeclinesRead = ReadDeclines | ReadDeclinedFollowUps
+Read = ReadTotals | DeclinesRead | ReadReversed | ReadHolds | ReadIncoming | AccountRead
 
 
 class Response(msgspec.Struct):

@@ -191,7 +191,7 @@ class AccountMethods(ListMethods, WritingNode):
         """Yield the transfers with a reference, oldest first, and the follow-ups that inherit it.
 
         A follow-up with another reference, such as a capture with a bank's id, is omitted together
-        with its reversals. `follow_ups="all"` includes them. Each transfer is yielded once.
+        with its reversals. `follow_ups="all"` includes them, and also the declined follow-ups.
         """
         if follow_ups not in {"inheriting", "all"}:
             raise ValueError(f'follow_ups: must be "inheriting" or "all", not {follow_ups!r}')

@@ -70,8 +70,8 @@ class _NoAccounts:
     async def block(self, _):
         return SimpleNamespace(transactions=(), size_bytes=0, timestamp_us=0)
 
-    async def bodies_backwards(self, last, _):
-        yield last, await self.block(last)
+    async def scan(self, indexes, _):
+        yield indexes.start, await self.block(indexes.start)
 
 
 class FakeNode:

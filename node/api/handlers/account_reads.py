@@ -153,7 +153,7 @@ TRANSFERS_PARAMETERS: Final = (
         "follow_ups",
         ("inheriting", "all"),
         "`inheriting` adds the accepted follow-ups that inherit the reference. `all` also adds the"
-        " accepted follow-ups that have another reference, and their reversals",
+        " declined follow-ups, and the follow-ups that have another reference with their reversals",
     ),
     LIMIT,
     AFTER,
@@ -418,15 +418,15 @@ async def read_transfers(api: ApiContext, request: ApiRequest) -> Reply:
     query = request.query
     check_text("query.reference", query.text("reference") or "", MAX_REFERENCE_BYTES)
     readings, key = _read_search_cursor(request)
-    index = await pass_barrier(api, request)
-    async with _slot(api, request, by_date=False):
+    index, is_all = await pass_barrier(api, request), query.choice("follow_ups") == "all"
+    async with _slot(api, request, by_date=is_all):
         while True:
             transfers, key = await api.node.books.transfers.by_reference(
                 readings[0],
                 after=key,
                 limit=query.integer("limit"),
                 scope=request.client.users,
-                all_follow_ups=query.choice("follow_ups") == "all",
+                all_follow_ups=is_all,
             )
             if transfers or key is not None or not (readings := readings[1:]):
                 break

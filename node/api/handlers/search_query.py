@@ -16,8 +16,8 @@ FILTER_PARAMETERS: Final = (
     KeyedParam(
         "metadata",
         "Parameters such as `metadata.invoice=1042`. Only transfers whose metadata has this string,"
-        " number or boolean at this top-level key. An accepted follow-up also matches the metadata"
-        " of its original",
+        " number or boolean at this top-level key. A follow-up also matches the metadata of its"
+        " original",
     ),
     TextParam("min_amount", "Only transfers with a posting of at least this absolute amount"),
     TextParam("max_amount", "Only transfers with a posting of at most this absolute amount"),

@@ -177,7 +177,7 @@ async def test_a_failed_explanation_does_not_hide_a_recorded_operation(books, mo
 
     monkeypatch.setattr(books.node.books.decisions, "recorded", damaged)
     response = await books.post("transfers/batch", {"transfers": transfers})
-    assert response.status_code == 200, response.text
+    assert response.json()["type"].endswith("partial-batch"), response.text
     assert "already recorded with different content" in response.text
     response = await books.post(f"transfers/{reversal.id}/reverse", {"id": str(uuid4())})
     assert response.json()["reason"] == "not_reversible"

@@ -58,7 +58,7 @@ class Sent:
     metadata: dict
 
     def line(self):
-        return [self, *self.original.line()] if self.original and self.is_accepted else [self]
+        return [self, *self.original.line()] if self.original else [self]
 
 
 class History:
@@ -105,6 +105,10 @@ class History:
         )
         moved = [(name, one.amount, one.currency) for name, one in effect.accounts.items()]
         sent.postings = [posting for posting in moved if posting[1]]
+        if not sent.is_accepted and amount:
+            sent.postings = [(name, Fraction(amount), unit) for name, _, unit in original.postings]
+        elif not sent.is_accepted and action != "void":
+            sent.postings = original.postings
         readers = [name for name in signs if sent.is_accepted or signs[name] > 0]
         sent.readers = {name.partition(":")[0] for name in readers}
 

@@ -164,7 +164,7 @@ async def test_the_listed_declines_equal_those_of_the_scan(config):
             with pytest.raises(DeclinedError):
                 await node.transfer(postings=postings, timeout_s=60)
         for accounts, limit in ([], 100), (["ada"], 7), (["bob"], 100), (["x1", "x9"], 1):
-            with patch.object(node._parts.core.queries, "bodies_backwards", None):
+            with patch.object(node._parts.core.queries, "scan", None):
                 listed = await declines(node, accounts, limit)
             with patch.object(node.books.dates, "_indexer", None):
                 assert await declines(node, accounts, 100) == listed != []

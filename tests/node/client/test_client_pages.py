@@ -87,7 +87,7 @@ def test_other_customers_add_no_reads(ledger, monkeypatch):
     def reads():
         calls = []
         with monkeypatch.context() as patch:
-            for name in ("listed", "rows_at", "block", "bodies_backwards", "users"):
+            for name in ("listed", "rows_at", "block", "scan", "users"):
                 real = getattr(QueryService, name)
                 patch.setattr(
                     QueryService, name, lambda *a, f=real, **k: calls.append(f) or f(*a, **k)

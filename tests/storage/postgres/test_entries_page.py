@@ -12,6 +12,8 @@ from psycopg.rows import dict_row
 
 from bitnexus import DeclinedError, InvalidContentError
 from bitnexus.storage.postgres.checkpoint import prepare
+from bitnexus.testing import AsyncMemoryLedger
+from tests.node.books.list_model import History
 from tests.node.payment_books import blocks_of, payment_ledger
 from tests.storage.postgres.copies import as_node, as_reader, copy_blocks, execute, like_0_10
 
@@ -116,6 +118,33 @@ def test_pages_equal_the_pages_of_the_node(database, ledger, seed):
     assert 9 == len(kinds)
     copy_into_partitions(database, blocks)
     assert_equal_pages(database, entries, page_sizes=(1, 7, 1000))
+
+
+async def generate_lists(seed):
+    """Return the blocks of a ledger, and the model of the node's lists."""
+    history = History(Random(seed))
+    async with AsyncMemoryLedger() as ledger:
+        await history.write(ledger, batches=12)
+        return await blocks_of(ledger), list(history.lists())
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 10))]
+)
+def test_entries_and_open_holds_equal_the_model_of_the_lists(database, seed):
+    blocks, lists = asyncio.run(generate_lists(seed))
+    copy_into_partitions(database, blocks)
+    holds = "SELECT id::text FROM bitnexus.open_holds WHERE account = %s AND sign(amount) = %s"
+    with psycopg.connect(database, row_factory=dict_row) as connection:
+        for path, query, _, expected in lists:
+            match path.split("/"):
+                case ["accounts", name, "holds" | "incoming-holds" as kind]:
+                    rows = connection.execute(holds, (name, -1 if kind == "holds" else 1))
+                    assert sorted(expected) == sorted(row["id"] for row in rows)
+                case ["accounts", name, "entries"] if query == {"by": "time", "order": "desc"}:
+                    for page_size in range(1, len(expected) + 2):
+                        ids = [row["transfer"] for row in all_rows(connection, name, page_size)]
+                        assert expected == [one and str(one) for one in ids]
 
 
 @pytest.mark.parametrize("tables", ["ALL TABLES IN SCHEMA bitnexus", WITHOUT_AUTHORS])

@@ -232,6 +232,7 @@ class DateTrial(_DerivedTrial):
         names = ("bank", "ada", "shop", *WALLETS)
         accounts = [(name, self.books.bank.account(name).version) for name in names]
         yield date_messages.ReadDeclines(index, list(names), LAST_PLACE, 999)
+        yield date_messages.ReadDeclinedFollowUps(index, self.books.ids[0], Place(0, 0), 999)
         yield date_messages.ReadReversed(index, self.books.ids)
         yield date_messages.ReadTotals(index, accounts, [ALL_DATES[1]])
         for account in accounts:

@@ -93,7 +93,7 @@ export interface ActivityQuery {
   account?: string;
   /** Only transfers that changed this account or an account below it, such as `customers:ada`. The node reads no other transfers. Declines and incoming holds change no account. Send `+` as `%2B` */
   under?: string;
-  /** Parameters such as `metadata.invoice=1042`. Only transfers whose metadata has this string, number or boolean at this top-level key. An accepted follow-up also matches the metadata of its original */
+  /** Parameters such as `metadata.invoice=1042`. Only transfers whose metadata has this string, number or boolean at this top-level key. A follow-up also matches the metadata of its original */
   metadata?: Record<string, string | number | boolean>;
   /** Only transfers with a posting of at least this absolute amount */
   min_amount?: string;
@@ -629,7 +629,7 @@ export interface ReadQuery {
 export interface ReferenceQuery {
   /** The exact reference */
   reference: string;
-  /** `inheriting` adds the accepted follow-ups that inherit the reference. `all` also adds the accepted follow-ups that have another reference, and their reversals */
+  /** `inheriting` adds the accepted follow-ups that inherit the reference. `all` also adds the declined follow-ups, and the follow-ups that have another reference with their reversals */
   follow_ups?: "inheriting" | "all";
   /** The maximum number of items */
   limit?: number;
