@@ -29,7 +29,6 @@ from bitnexus.consensus.membership.changes import (
     recorded_change,
 )
 from bitnexus.consensus.membership.history import Roster
-from bitnexus.consensus.membership.members import Genesis, genesis_block
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.keys.chain_tokens import count_token_records
 from bitnexus.storage.chain.contract import Chain
@@ -69,13 +68,46 @@ class Step:
     finding: AuditFailure | None = None
     change: MemberChange | None = None
     token_records: int = 0
+    block_hash: bytes = b""
+    """Empty unless a `ChainAuditor` has verified the block."""
+
+
+@dataclass(slots=True)
+class Tally:
+    """The sum of an audit's steps. Blocks 0 to `through` are valid."""
+
+    through: int = -1
+    transactions: int = 0
+    token_records: int = 0
+    changes: tuple[MemberChange, ...] = ()
+    cluster_id: bytes = b""
+    block_hash: bytes = b""
+    finding: AuditFailure | None = None
+
+    def add(self, step: Step) -> None:
+        """Add the next step."""
+        self.finding = step.finding
+        if step.finding is not None:
+            return
+        self.through = step.index
+        self.transactions += step.transactions
+        self.token_records += step.token_records
+        if step.change is not None:
+            self.changes += (step.change,)
+        self.cluster_id = self.cluster_id or step.block_hash
+        self.block_hash = step.block_hash
+
+
+def other_cluster(trusted: bytes) -> AuditFailure:
+    """Return the finding for a chain whose block 0 does not have the trusted cluster id."""
+    return AuditFailure(0, f"{Rule.CLUSTER}: the chain is not of the cluster {trusted.hex()}")
 
 
 class ChainAuditor:
     """Verifies the blocks of one chain in order, starting at genesis."""
 
-    def __init__(self, genesis: Genesis | None = None, *, replay: Replay | None = None) -> None:
-        """Require block 0 to match `genesis`, if given. `replay` must be unused."""
+    def __init__(self, cluster_id: bytes | None = None, *, replay: Replay | None = None) -> None:
+        """Require block 0 to have the hash `cluster_id`, if given. `replay` must be unused."""
         self.replay = replay or Replay()
         self.defers = False
         """True if the costly checks are left to a node's audit; see `deferring`."""
@@ -86,8 +118,7 @@ class ChainAuditor:
         """The number of token records in each verified block that has any."""
         self.term_starts: list[tuple[int, int]] = []
         self.changes: list[MemberChange] = []
-        self._expected = None if genesis is None else genesis_block(genesis)
-        self._cluster_id = b""
+        self._cluster_id = cluster_id or b""
         self._roster: Roster | None = None
 
     @classmethod
@@ -106,14 +137,23 @@ class ChainAuditor:
     @property
     def roster_changes(self) -> list[int]:
         """The indexes of the membership changes and format switches so far."""
-        return self._members().change_indexes
+        return self.roster.change_indexes
 
-    def change_at(self, index: int) -> MemberChange | None:
-        """Return the membership change that the verified block at `index` made, or None."""
+    @property
+    def roster(self) -> Roster:
+        """The membership history of the verified blocks."""
+        assert self._roster is not None, "block 0 must be checked first"
+        return self._roster
+
+    def step_of(self, block: Block) -> Step:
+        """Return the step for a block that this auditor has verified."""
+        index, made = block.index, None
         for change in reversed(self.changes):
             if change.index <= index:
-                return change if change.index == index else None
-        return None
+                made = change if change.index == index else None
+                break
+        tokens = self.token_records[index]
+        return Step(index, len(block.transactions), None, made, tokens, block.hash)
 
     def check(self, block: Block) -> AuditFailure | None:
         """Verify the next block. The auditor must not be used after it returns a failure.
@@ -123,6 +163,10 @@ class ChainAuditor:
         fault = _broken_rule(check_content, block)
         if not self.defers or is_roster_change(block):
             fault = fault or _broken_rule(check_signature, block)
+        return self.check_rules(block, fault)
+
+    def check_rules(self, block: Block, fault: str | None = None) -> AuditFailure | None:
+        """Like `check`, if the caller has checked the content and the signature, with `fault`."""
         if (failure := self._check_place(block, fault or records_fault(block))) is not None:
             return failure
         try:
@@ -159,13 +203,16 @@ class ChainAuditor:
         """Check the next block's links, then report `fault`, then check its membership change."""
         try:
             if self.tip is None:
-                self._begin(block)
+                self._roster = Roster(block)
+                if self._cluster_id not in {b"", block.hash}:
+                    return other_cluster(self._cluster_id)
+                self._cluster_id = block.hash
             else:
                 self._check_links(self.tip, block)
             if fault is not None:
                 return AuditFailure(self.next_index, fault)
             if self.tip is not None:
-                self._members().verify(block)
+                self.roster.verify(block)
         except InvalidBlockError as error:
             return AuditFailure(self.next_index, str(error))
         return None
@@ -176,31 +223,19 @@ class ChainAuditor:
             self.term_starts.append((tip.index, tip.term))
         self.tip = tip
         self.transactions += len(block.transactions)
-        if count := count_token_records(block, self._members()):
+        if count := count_token_records(block, self.roster):
             self.token_records[block.index] = count
         self._note_change(block)
 
-    def _begin(self, block: Block) -> None:
-        roster = Roster(block)
-        if self._expected is not None and block.hash != self._expected.hash:
-            detail = f"{block.hash.hex()}, but the given genesis has {self._expected.hash.hex()}"
-            raise InvalidBlockError(Rule.CLUSTER, detail)
-        self._cluster_id = block.hash
-        self._roster = roster
-
     def _check_links(self, tip: Tip, block: Block) -> None:
-        sealers = self._members().sealers(block)
+        sealers = self.roster.sealers(block)
         check_links(tip, block, cluster_id=self._cluster_id, sealers=sealers)
 
-    def _members(self) -> Roster:
-        assert self._roster is not None, "block 0 must be checked first"
-        return self._roster
-
     def _note_change(self, block: Block) -> None:
-        if not self._members().append(block):
+        if not self.roster.append(block):
             return
         change = recorded_change(block).change
-        latest = self._members().latest
+        latest = self.roster.latest
         self.changes.append(
             MemberChange(
                 index=block.index,

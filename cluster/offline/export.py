@@ -29,7 +29,7 @@ from bitnexus.cluster.offline.export_proof import (
     digest_of,
     proof_path,
 )
-from bitnexus.cluster.offline.linked_chain import LinkedChain
+from bitnexus.cluster.offline.linked_chain import LinkedChain, head_signer
 from bitnexus.cluster.offline.replay import DuplicateIdError, SeenIds
 from bitnexus.consensus.block import Block, InvalidBlockError, is_format_switch
 from bitnexus.node.proofs.signed_head import HeadError, parse_head
@@ -232,22 +232,20 @@ class _ExportRun:
             return
         cluster_id = self._source.block(0).hash
         try:
-            if is_authentic:
-                chain = LinkedChain.continued(
-                    self._source.block,
-                    cluster_id=cluster_id,
-                    history=mark.history_range,
-                    change_hashes=[(index, bytes.fromhex(each)) for index, each in mark.changes],
-                )
-                chain.token_records = mark.token_records
-            else:
-                proved = audit_export(
+            if not is_authentic:
+                audit_export(
                     self._file,
                     cluster_id=cluster_id,
                     proof_bytes=proof_bytes,
                     allows_duplicates=True,
                 )
-                chain = proved.chain
+            chain = LinkedChain.continued(
+                self._source.block,
+                cluster_id=cluster_id,
+                history=mark.history_range,
+                change_hashes=[(index, bytes.fromhex(each)) for index, each in mark.changes],
+            )
+            chain.token_records = mark.token_records
         except ValueError, ExportFaultError, ExportProofError:
             return
         if not chain.last.hash == self._source.block(mark.through).hash == bytes.fromhex(mark.hash):
@@ -295,7 +293,13 @@ class _ExportRun:
         if head is not None:
             head = _known_head(self._chain, head)
         mark = Mark.of(
-            self._chain, lines=self._lines, size_bytes=self._bytes, sha256=self._digest.hexdigest()
+            self._chain.last,
+            self._chain.history,
+            self._chain.change_hashes,
+            token_records=self._chain.token_records,
+            lines=self._lines,
+            size_bytes=self._bytes,
+            sha256=self._digest.hexdigest(),
         )
         self._proof.add_mark(msgspec.structs.replace(mark, head=head))
         self._marked = (mark.through, mark.bytes)
@@ -325,7 +329,7 @@ def _known_head(chain: LinkedChain, note: str) -> str | None:
         if parse_head(note).head != chain.head:
             what = "the node's signed head does not match the blocks that it served"
             raise BrokenChainError(chain.last.index, what)
-        chain.check_head(note)
+        head_signer(note, chain.head, chain.roster)
     except HeadError:
         return None
     return note

@@ -1,20 +1,22 @@
 """Verifies an export offline by rebuilding its blocks, trusting only the cluster id.
 
 A block export contains whole blocks. A transaction export is combined with the header fields in its
-proof file (`cluster.offline.export_proof`). Each block must link to the previous block, and a
-member must have signed the last block. Every decision is replayed (`cluster.offline.replay`).
-Only one block is in memory at a time.
+proof file (`cluster.offline.export_proof`). A `ChainAuditor` checks each block, as in every other
+audit. Every signature in the export is verified, and the last block must have a signature. Every
+line must equal the line that its block determines. Only one block is in memory at a time.
 """
 
 import hashlib
 from collections.abc import Callable
+from copy import copy
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Any, BinaryIO, Final
 
 import msgspec
 
-from bitnexus.cluster.offline.audit import rebuild_block
+from bitnexus.cluster.offline.audit import json_difference, rebuild_block
+from bitnexus.cluster.offline.chain_auditor import AuditFailure, ChainAuditor, Tally
 from bitnexus.cluster.offline.export_lines import block_line, decisions_on, transaction_line
 from bitnexus.cluster.offline.export_proof import (
     CHECKSUM_DIGITS,
@@ -29,24 +31,25 @@ from bitnexus.cluster.offline.export_proof import (
     read_lines,
     read_opening,
 )
-from bitnexus.cluster.offline.linked_chain import LinkedChain
-from bitnexus.cluster.offline.replay import DuplicateIdError, Replay
+from bitnexus.cluster.offline.linked_chain import head_signer
+from bitnexus.cluster.offline.replay import Replay
 from bitnexus.consensus.block import (
     SIGNATURE_BYTES,
     ZERO_HASH,
     Block,
     Header,
-    InvalidBlockError,
     block_from_parts,
-    check_content,
+    check_signature,
     is_format_switch,
 )
 from bitnexus.consensus.leaves import leaves_of
+from bitnexus.consensus.membership.changes import is_roster_change
 from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.merkle import EMPTY_ROOT, transactions_root
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.api.messages.serializers import time_text
-from bitnexus.node.proofs.signed_head import HeadError
+from bitnexus.node.proofs.signed_head import Head, HeadError, origin_of
+from bitnexus.node.proofs.verify import signers_of
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import HistoryRow
 from bitnexus.node.protocol.shapes import BlockDetail, HistoryItem
@@ -59,30 +62,38 @@ _MODIFIED: Final = (
 _MALFORMED: Final = (ValueError, OverflowError, RecursionError, TypeError)
 """The errors for a line that cannot be decoded, or whose content cannot be encoded."""
 _BLOCK_DECODER: Final = msgspec.json.Decoder(BlockDetail)
-_ITEM_DECODER: Final = msgspec.json.Decoder(HistoryItem)
+
+
+class _Record(msgspec.Struct):
+    """The fields of a record's line that its block contains."""
+
+    id: str
+    user_id: str
+    kind: str
+    payload: Any
+
+
+_RECORD_DECODER: Final = msgspec.json.Decoder(_Record)
 
 
 class ExportFaultError(Exception):
     """A line of an export is invalid or is not covered by the proof.
 
-    `line` counts from 1, and `index` is the block expected at that line.
+    `line` counts from 1, and `index` is the block expected at that line. `tally` has the finding,
+    and covers the blocks up to the last valid signature.
     """
 
-    def __init__(self, line: int, index: int, what: str) -> None:
+    def __init__(self, line: int, index: int, what: str, signed: Tally) -> None:
         super().__init__(f"line {line}: block {index}: {what}")
-        self.line = line
-        self.index = index
-        self.what = what
+        self.tally = replace(signed, finding=AuditFailure(index, f"line {line}: {what}"))
 
 
 @dataclass(frozen=True, slots=True)
 class ProvedExport:
     """A summary of the verified part of an export."""
 
-    what: str
-    chain: LinkedChain
+    tally: Tally
     lines: int
-    transactions: int
     sealer: Member | None
     """The member that signed the last block, or None if that is block 0, which is unsigned."""
     signer: Member | None
@@ -106,15 +117,14 @@ def audit_export(
 
     Raises:
         ExportFaultError: a line or its entry in the proof is invalid.
-        ExportProofError: the proof is malformed or belongs to another cluster.
+        ExportProofError: the proof's first line is malformed.
         OSError: either file cannot be read.
     """
     path = proof_path(export)
     with export.open("rb") as lines, path.open("rb") as proof:
         opening = read_opening(proof, path)
-        if cluster_id is not None and opening.cluster_id != cluster_id.hex():
-            raise ExportProofError(f"{path} belongs to another cluster, {opening.cluster_id}")
-        verifier = _ExportVerifier(lines, opening, Replay(allows_duplicates=allows_duplicates))
+        auditor = ChainAuditor(cluster_id, replay=Replay(allows_duplicates=allows_duplicates))
+        verifier = _ExportVerifier(lines, opening, auditor)
         is_marked = False
         read_bytes = proof.tell()
         try:
@@ -132,105 +142,122 @@ def audit_export(
                     break
         except ExportProofError as error:
             raise verifier.fault(str(error), after=1) from error
-        if not is_marked or verifier.chain is None:
+        if not is_marked:
             detail = f"{path} is incomplete; run `bitnexus export --resume` to finish the export"
             raise verifier.fault(detail, after=1)
         if proof_bytes is None and lines.read(1):
             detail = "not covered by the proof: the line was added, or the export was interrupted"
             raise verifier.fault(detail, after=1)
     return ProvedExport(
-        opening.what,
-        verifier.chain,
-        verifier.lines,
-        verifier.transactions,
-        verifier.sealer,
-        verifier.signer,
-        verifier.head,
+        verifier.tally, verifier.lines, verifier.sealer, verifier.signer, verifier.head
     )
 
 
 class _ExportVerifier:
     """Reads an export and tracks how much of it has been verified."""
 
-    def __init__(self, stream: BinaryIO, opening: ProofHeader, replay: Replay) -> None:
-        self.chain: LinkedChain | None = None
+    def __init__(self, stream: BinaryIO, opening: ProofHeader, auditor: ChainAuditor) -> None:
+        self.tally = Tally()
         self.lines = 0
         self.size_bytes = 0
-        self.transactions = 0
         self.sealer: Member | None = None
         self.signer: Member | None = None
         self.head: str | None = None
         self._stream = stream
-        self._cluster_id = bytes.fromhex(opening.cluster_id)
-        self._format = opening.format
+        self._opening = opening
+        self._auditor = auditor
+        self._signed = Tally()
+        """The tally at the last signature. Later blocks may have been modified."""
+        self._last: Block | None = None
+        self._change_hashes: list[tuple[int, bytes]] = []
         self._digest = hashlib.sha256()
-        self._replay = replay
         self._term, self._sealer = 0, ZERO_HASH  # as of block 0
-
-    @property
-    def next_index(self) -> int:
-        return 0 if self.chain is None else self.chain.next_index
 
     def fault(self, what: str, *, after: int = 0, index: int | None = None) -> ExportFaultError:
         """Return an error for the last line read, or for the line `after` lines later."""
-        return ExportFaultError(
-            self.lines + after, self.next_index if index is None else index, what
-        )
+        index = self.tally.through + 1 if index is None else index
+        return ExportFaultError(self.lines + after, index, what, self._signed)
 
     def take_block(self) -> None:
-        index = self.next_index
+        """Read the line of one block and verify the block."""
         line = self._read_line()
         try:
             block = rebuild_block(_BLOCK_DECODER.decode(line), decisions_on(line))
-            check_content(block)
-            if block_line(block) != line:
-                raise self.fault("the line does not match the block rebuilt from it", index=index)
-            chain = self._follow(block)
-            self.sealer = chain.check_last()
+            if (finding := self._auditor.check(block)) is not None:
+                raise self.fault(finding.what)
+            if (derived := block_line(block)) != line:
+                raise self._mismatch(line, derived)
         except _MALFORMED as error:
-            raise self.fault(str(error), index=index) from error
-        self._check_rules(block)
+            raise self.fault(str(error)) from error
+        self._add(block, is_signed=True)
 
     def take_transactions(self, rest: HeaderFields) -> None:
-        """Read the transaction lines of one block and rebuild the block."""
-        index = self.next_index
+        """Read the transaction lines of one block, and rebuild and verify the block."""
+        index = self._auditor.next_index
         transactions = [
             self._read_transaction(rest, index, position)
             for position in range(len(rest.sums) // CHECKSUM_DIGITS)
         ]
         try:
             block = self._block_of(rest, index, transactions)
-            self._follow(block)
-        except ValueError as error:
-            raise self.fault(f"{_MODIFIED}: {error}", index=index) from error
-        self._check_rules(block)
+            if is_signed := rest.signature is not None or is_roster_change(block):
+                check_signature(block)
+        except _MALFORMED as error:
+            raise self.fault(f"{_MODIFIED}: {error}") from error
+        if (finding := self._auditor.check_rules(block)) is not None:
+            raise self.fault(finding.what)
+        self._add(block, is_signed=is_signed)
 
     def check_mark(self, mark: Mark) -> None:
         """Compare a mark with the lines read so far, and verify the last block's signature."""
-        if self.chain is None:
+        last, tip = self._last, self._auditor.tip
+        if last is None or tip is None:
             raise self.fault("the proof has a mark before its first block")
-        last = self.chain.last
+        roster = self._auditor.roster
         try:
-            self.chain.last = replace(last, signature=bytes.fromhex(mark.signature))
-            self.sealer = self.chain.check_last()
+            if last.index > 0:
+                last = replace(last, signature=bytes.fromhex(mark.signature))
+                check_signature(last)
+                # A block that the recovery key sealed is attributed to the member that it appoints.
+                self.sealer = signers_of(roster).get(last.header.sealer, roster.latest.members[0])
             self.signer, self.head = None, mark.head
             if mark.head is not None:
-                self.signer = self.chain.check_head(mark.head)
+                head = Head(origin_of(self.tally.cluster_id), tip.history.size, tip.history.root())
+                self.signer = head_signer(mark.head, head, roster)
         except (ValueError, HeadError) as error:
             raise self.fault(f"{_MODIFIED}: {error}", index=last.index) from error
         found = Mark.of(
-            self.chain,
+            last,
+            tip.history,
+            self._change_hashes,
+            token_records=self.tally.token_records,
             lines=self.lines,
             size_bytes=self.size_bytes,
             sha256=self._digest.hexdigest(),
         )
-        if found != msgspec.structs.replace(mark, head=None, mac=None):
-            wrong = next(
-                name
-                for name in Mark.__struct_fields__
-                if getattr(found, name) != getattr(mark, name)
-            )
-            raise self.fault(f"{wrong!r} in the proof does not match the export", index=last.index)
+        for name in Mark.__struct_fields__:
+            if name not in {"head", "mac"} and getattr(found, name) != getattr(mark, name):
+                detail = f"{name!r} in the proof does not match the export"
+                raise self.fault(detail, index=last.index)
+        self._signed = copy(self.tally)
+
+    def _add(self, block: Block, *, is_signed: bool) -> None:
+        """Compare a valid block with the proof's first line, and count the block."""
+        opening = self._opening
+        if block.index == 0 and opening.cluster_id != block.hash.hex():
+            raise self.fault(f"the proof belongs to another cluster, {opening.cluster_id}")
+        if is_format_switch(block) and opening.format not in FORMATS[block.header.version - 1 :]:
+            detail = f"{opening.format} cannot hold a format switch to {block.header.version}"
+            raise self.fault(detail)
+        if is_roster_change(block):
+            self._change_hashes.append((block.index, block.hash))
+        self._last = block
+        self.tally.add(self._auditor.step_of(block))
+        if is_signed:
+            self._signed = copy(self.tally)
+
+    def _mismatch(self, line: bytes, derived: bytes) -> ExportFaultError:
+        return self.fault(json_difference(line, derived) or "the line is not in canonical form")
 
     def _read_line(self) -> bytes:
         line = self._stream.readline(MAX_LINE_BYTES)
@@ -244,75 +271,53 @@ class _ExportVerifier:
         return line
 
     def _read_transaction(self, rest: HeaderFields, index: int, position: int) -> bytes:
-        """Read a line and return the transaction's canonical bytes.
-
-        The transaction is not validated, because it must hash to the signed root anyway.
-        """
+        """Read a line and return the transaction's bytes, which the auditor then validates."""
         line = self._read_line()
         expected = rest.sums[position * CHECKSUM_DIGITS : (position + 1) * CHECKSUM_DIGITS]
         if checksum_of(line) != expected:
-            raise self.fault(f"transaction {position} does not match its checksum", index=index)
+            raise self.fault(f"transaction {position} does not match its checksum")
         try:
             if decisions := decisions_on(line):
                 raw = decisions[0]
                 row = HistoryRow(Place(index, position), raw, rest.timestamp_us)
-                is_exact = transaction_line(row) == line
-            else:
-                item = _ITEM_DECODER.decode(line)
-                raw_id = bytes.fromhex(item.id.replace("-", ""))
-                is_exact = (item.index, item.position, item.timestamp, item.id) == (
-                    index,
-                    position,
-                    time_text(rest.timestamp_us),
-                    uuid_text(raw_id),
-                ) and _JSON.encode(item) + b"\n" == line
-                raw = ENCODER.encode((raw_id, item.user_id, item.kind, item.payload))
+                derived = transaction_line(row)
+            else:  # `transaction_line` would decode the record a second time
+                record = _RECORD_DECODER.decode(line)
+                raw_id = bytes.fromhex(record.id.replace("-", ""))
+                raw = ENCODER.encode((raw_id, record.user_id, record.kind, record.payload))
+                item = HistoryItem(
+                    id=uuid_text(raw_id),
+                    user_id=record.user_id,
+                    kind=record.kind,
+                    payload=record.payload,
+                    index=index,
+                    position=position,
+                    timestamp=time_text(rest.timestamp_us),
+                )
+                derived = _JSON.encode(item) + b"\n"
         except _MALFORMED as error:
-            raise self.fault(str(error), index=index) from error
-        if not is_exact:
-            detail = f"transaction {position} has wrong metadata or is not in canonical form"
-            raise self.fault(detail, index=index)
+            raise self.fault(str(error)) from error
+        if derived != line:
+            raise self._mismatch(line, derived)
         return raw
 
     def _block_of(self, rest: HeaderFields, index: int, transactions: list[bytes]) -> Block:
         """Build a block from its transactions and other header fields. Raises ValueError."""
         if rest.term is not None and rest.sealer is not None:
             self._term, self._sealer = rest.term, bytes.fromhex(rest.sealer)
-        chain = self.chain
+        tip = self._auditor.tip
         header = Header(
             version=rest.version,
-            cluster_id=ZERO_HASH if chain is None else chain.cluster_id,
+            cluster_id=self.tally.cluster_id or ZERO_HASH,
             index=index,
             term=self._term,
-            previous_hash=ZERO_HASH if chain is None else chain.last.hash,
+            previous_hash=ZERO_HASH if tip is None else tip.hash,
             transactions_root=transactions_root(leaves_of(transactions)),
             transaction_count=len(transactions),
-            history_root=EMPTY_ROOT if chain is None else chain.history.root(),
+            history_root=EMPTY_ROOT if tip is None else tip.history.root(),
             timestamp_us=rest.timestamp_us,
             sealer=self._sealer,
             nonce=rest.nonce,
         )
         signature = bytes.fromhex(rest.signature or "00" * SIGNATURE_BYTES)
         return block_from_parts(ENCODER.encode(header), signature, ENCODER.encode(transactions))
-
-    def _follow(self, block: Block) -> LinkedChain:
-        """Link the next block. Raises InvalidBlockError."""
-        if self.chain is None:
-            self.chain = LinkedChain(block, cluster_id=self._cluster_id)
-        else:
-            self.chain.follow(block)
-        self.transactions += len(block.transactions)
-        return self.chain
-
-    def _check_rules(self, block: Block) -> None:
-        """Replay the block that was linked last. Raises ExportFaultError or StorageError."""
-        if is_format_switch(block) and self._format not in FORMATS[block.header.version - 1 :]:
-            detail = f"{self._format} cannot hold a format switch to {block.header.version}"
-            raise self.fault(detail, index=block.index)
-        try:
-            self._replay.check(block)
-        except DuplicateIdError as error:
-            detail = f"duplicate transaction id {uuid_text(error.transaction_id)}"
-            raise self.fault(detail, index=block.index) from error
-        except InvalidBlockError as error:
-            raise self.fault(str(error), index=block.index) from error

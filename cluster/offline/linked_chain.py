@@ -106,25 +106,21 @@ class LinkedChain:
         self.last = block
         self.history = self.history.append(leaf_hash(block.hash))
 
-    def check_last(self) -> Member | None:
-        """Verify the last block's signature and return the member that sealed it.
+    def check_last(self) -> None:
+        """Verify the last block's signature, unless it is block 0. Raises InvalidBlockError."""
+        if self.last.index > 0:
+            self._check_seal(self.last)
 
-        Returns None for block 0, which is unsigned. Raises InvalidBlockError.
-        """
-        return self._check_seal(self.last) if self.last.index > 0 else None
-
-    def check_head(self, note: str) -> Member:
-        """Verify a signed head against these blocks and return its signer. Raises HeadError."""
-        signed = parse_head(note)
-        if signed.head != self.head:
-            raise HeadError("the signed head does not match these blocks")
-        known = signers_of(self.roster)
-        return known[signed.verify(known)]
-
-    def _check_seal(self, block: Block) -> Member:
-        sealer, known = block.header.sealer, signers_of(self.roster)
-        if sealer not in self.roster.electors(block.index):
+    def _check_seal(self, block: Block) -> None:
+        if (sealer := block.header.sealer) not in self.roster.electors(block.index):
             raise InvalidBlockError(Rule.SEALER, f"{sealer.hex()} is not a member")
         check_signature(block)
-        # A block that the recovery key sealed is attributed to the member that it appoints.
-        return known.get(sealer) or self.roster.latest.members[0]
+
+
+def head_signer(note: str, head: Head, roster: Roster) -> Member:
+    """Return the member that signed `head` in `note`. Raises HeadError."""
+    signed = parse_head(note)
+    if signed.head != head:
+        raise HeadError("the signed head does not match these blocks")
+    known = signers_of(roster)
+    return known[signed.verify(known)]

@@ -114,9 +114,11 @@ def contents_of(repository: Repository) -> tuple[bytes, list[int]]:
 
 
 def audit_repository(
-    repository: Repository, cluster_id: bytes, starts: Sequence[int]
+    repository: Repository, listed_id: bytes, starts: Sequence[int], *, cluster_id: bytes | None
 ) -> Iterator[Step]:
     """Verify every block as a restore does, without storing it. Stops at the first failure.
+
+    `listed_id` is the cluster id in the manifest, and `cluster_id` is the trusted id.
 
     Raises:
         RepositoryUnavailableError: the storage cannot be read.
@@ -125,12 +127,12 @@ def audit_repository(
     def read() -> Iterator[Block | AuditFailure]:
         try:
             for block in blocks:
-                if block.index == 0 and block.hash != cluster_id:
-                    what = f"belongs to cluster {block.hash.hex()}, not {cluster_id.hex()}"
+                if block.index == 0 and block.hash != listed_id:
+                    what = f"belongs to cluster {block.hash.hex()}, not {listed_id.hex()}"
                     yield AuditFailure(0, what)
                 yield block
         except DamagedRepositoryError as error:
             yield AuditFailure(error.index, error.what)
 
     with closing(repository.blocks(starts)) as blocks:
-        yield from audit_blocks(ChainAuditor(), read())
+        yield from audit_blocks(ChainAuditor(cluster_id), read())

@@ -451,7 +451,7 @@ def _refuse_if_answering(
 
 def _audit(chain: ChainStore, genesis: Genesis) -> ChainAuditor:
     """Verify the whole chain, because no other member remains to supply a correct copy."""
-    auditor = ChainAuditor(genesis)
+    auditor = ChainAuditor(genesis_block(genesis).hash)
     with progress_bar("verify the chain", total=chain.last_index + 1) as move:
         for step in audit_store(chain, auditor=auditor):
             if step.finding is not None:

@@ -24,7 +24,7 @@ from bitnexus.cluster.cli.node_options import (
     TimeoutOption,
     node_urls,
 )
-from bitnexus.cluster.cli.trust_options import known_cluster
+from bitnexus.cluster.cli.trust_options import ClusterIdOption, GenesisOption, known_cluster
 from bitnexus.cluster.errors import (
     CommandError,
     ExitCode,
@@ -47,7 +47,7 @@ from bitnexus.cluster.offline.repository_source import audit_repository, content
 from bitnexus.cluster.offline.restore import open_backup
 from bitnexus.cluster.output import counted, print_line, print_table, progress_bar, write_json
 from bitnexus.consensus.membership.changes import ChangeKind
-from bitnexus.consensus.membership.members import Genesis
+from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.config import (
     CHAIN_DIRECTORY,
@@ -99,23 +99,14 @@ def verify_command(  # noqa: PLR0913 - one argument per option
         str | None,
         typer.Option(metavar="DSN", help="With --data-dir: compare PostgreSQL with that chain."),
     ] = None,
-    genesis: Annotated[
-        Path | None, typer.Option(help="The genesis file to trust. (default: the node's own)")
-    ] = None,
+    genesis: GenesisOption = None,
     export_file: Annotated[
         Path | None,
         typer.Option(
             "--export", metavar="FILE", help="Verify an export offline against FILE.proof."
         ),
     ] = None,
-    cluster_id: Annotated[
-        str | None,
-        typer.Option(
-            metavar="HEX",
-            help="The expected cluster id of an export or a repository. (default: "
-            "BITNEXUS_CLUSTER_ID)",
-        ),
-    ] = None,
+    cluster_id: ClusterIdOption = None,
     repository: VerifiedRepositoryOption = None,
     backup_of: BackupOfOption = None,
     timeout: TimeoutOption = 10.0,
@@ -125,13 +116,14 @@ def verify_command(  # noqa: PLR0913 - one argument per option
 
     --data-dir checks a chain on disk and its index. Without any source, the chains that the nodes
     serve over HTTP are checked. Stops at the first invalid block and exits with code 19.
+    Without a trusted cluster id, a data directory is checked against its own genesis file.
     """
+    known = known_cluster(genesis, cluster_id, needed_by="--export" if export_file else None)
     if (export_file, repository, backup_of) != (None, None, None):
         if data_dir is not None or node or postgres is not None:
             option = "--export" if export_file else "--backup-of" if backup_of else "--repository"
             detail = f"{option} cannot be combined with --data-dir, --node or --postgres"
             raise CommandError(detail, ExitCode.USAGE)
-        known = known_cluster(genesis, cluster_id, needed_by="--export" if export_file else None)
         if export_file is None:
             verdicts = [verify_repository(repository, data_dir=backup_of, cluster_id=known)]
         elif repository is None and backup_of is None:
@@ -139,14 +131,12 @@ def verify_command(  # noqa: PLR0913 - one argument per option
         else:
             detail = "--export cannot be combined with --repository or --backup-of"
             raise CommandError(detail, ExitCode.USAGE)
-    elif cluster_id is not None:
-        raise CommandError("--cluster-id requires --export or --repository", ExitCode.USAGE)
     elif data_dir is None and postgres is not None:
         raise CommandError("--postgres requires --data-dir", ExitCode.USAGE)
     else:
         urls = node_urls(node) if node or data_dir is None else []
-        verdicts = _verify_chains(data_dir, urls, postgres, genesis, timeout)
-    show_verdicts(verdicts, as_json=as_json)
+        verdicts = _verify_chains(data_dir, urls, postgres, known, timeout)
+    show_verdicts(verdicts, is_known=known is not None, as_json=as_json)
 
 
 @cleaning_up()
@@ -154,22 +144,22 @@ def _verify_chains(
     data_dir: Path | None,
     urls: Sequence[str],
     postgres_dsn: str | None,
-    genesis_file: Path | None,
+    cluster_id: bytes | None,
     timeout_s: float,
 ) -> list[VerifyResult]:
     """Verify the data directory and then the nodes, stopping at the first failure."""
     verdicts: list[VerifyResult] = []
     if data_dir is not None:
         keep_freed_memory()
-        verdicts += verify_directory(data_dir, genesis_file=genesis_file, postgres_dsn=postgres_dsn)
+        verdicts += verify_directory(data_dir, cluster_id=cluster_id, postgres_dsn=postgres_dsn)
+        cluster_id = bytes.fromhex(verdicts[0].cluster_id)
     if urls and not any(verdict.finding for verdict in verdicts):
-        genesis = None if genesis_file is None else read_genesis(genesis_file)
-        verdicts += asyncio.run(verify_nodes(urls, genesis=genesis, timeout_s=timeout_s))
+        verdicts += asyncio.run(verify_nodes(urls, cluster_id=cluster_id, timeout_s=timeout_s))
     return verdicts
 
 
-def show_verdicts(verdicts: Sequence[VerifyResult], *, as_json: bool) -> None:
-    """Print the results. Raises CommandError if a verification failed."""
+def show_verdicts(verdicts: Sequence[VerifyResult], *, is_known: bool, as_json: bool) -> None:
+    """Print the results, and the cluster id unless `is_known`. Raises CommandError for a fault."""
     bad = next((verdict for verdict in verdicts if verdict.finding is not None), None)
     if as_json:
         write_json({"ok": bad is None, "verdicts": verdicts})
@@ -183,6 +173,9 @@ def show_verdicts(verdicts: Sequence[VerifyResult], *, as_json: bool) -> None:
                 print_line(f"{verdict.where}: {counted(of_users, 'user transaction')}, {own}")
             _print_changes(verdict)
         if bad is None:
+            if not is_known:
+                advice = "Check it, or pass --cluster-id or --genesis."
+                print_line(f"The cluster id is {verdicts[0].cluster_id}. {advice}")
             _print_scope({verdict.subject for verdict in verdicts})
     if bad is not None:
         raise CommandError(f"{bad.where}: {bad.finding}", ExitCode.VERIFY_FAILED)
@@ -226,19 +219,21 @@ def _print_changes(verdict: VerifyResult) -> None:
 
 
 def verify_directory(
-    data_dir: Path, *, genesis_file: Path | None = None, postgres_dsn: str | None = None
+    data_dir: Path, *, cluster_id: bytes | None = None, postgres_dsn: str | None = None
 ) -> list[VerifyResult]:
     """Verify the chain in a data directory, then check its index and PostgreSQL against it.
 
-    The node may be running. `genesis_file` defaults to the directory's own genesis. A backup's
-    files are first checked against its manifest, as in a restore.
+    The node may be running. `cluster_id` defaults to that of the directory's genesis file. A
+    backup's files are first checked against its manifest, as in a restore.
     """
     head = None
     if is_backup(data_dir):
         head = open_backup(data_dir).head
-    if genesis_file is None and exists(data_dir / NODE_FILE):
-        genesis_file = load_config(data_dir).genesis_file
-    genesis = read_genesis(genesis_file or data_dir / GENESIS_FILE)
+    if cluster_id is None:
+        genesis_file = data_dir / GENESIS_FILE
+        if exists(data_dir / NODE_FILE):
+            genesis_file = load_config(data_dir).genesis_file
+        cluster_id = genesis_block(read_genesis(genesis_file)).hash
     where = str(data_dir / CHAIN_DIRECTORY)
     try:
         chain = open_to_read(data_dir)
@@ -253,7 +248,7 @@ def verify_directory(
     except StorageError as error:
         raise CommandError(str(error), ExitCode.DISK_FAILED) from error
     with closing(chain):
-        verdicts = [_verify_chain(chain, where, genesis, head)]
+        verdicts = [_verify_chain(chain, where, cluster_id, head)]
         if verdicts[-1].finding is None:
             verdicts.append(_verify_index(chain, data_dir))
         if verdicts[-1].finding is None and postgres_dsn is not None:
@@ -279,10 +274,7 @@ def verify_repository(
             raise CommandError(detail, ExitCode.CONFIG)
     repository = open_repository(checked_location(location, option="--repository"))
     listed_id, starts = contents_of(repository)
-    if cluster_id not in {None, listed_id}:
-        detail = f"{location} belongs to cluster {listed_id.hex()}, not the specified cluster"
-        raise CommandError(detail, ExitCode.OTHER_CLUSTER)
-    steps = audit_repository(repository, listed_id, starts)
+    steps = audit_repository(repository, listed_id, starts, cluster_id=cluster_id)
     verdict = walk("repository", location, steps, total=starts[-1] + 1)
     if verdict.finding is not None:
         return verdict
@@ -293,16 +285,14 @@ def verify_repository(
             last = newest_block(repository, chain, through)  # rejects another cluster or branch
         if last is not None and last.index < through:
             note += f", {counted(through - last.index, 'block')} behind the node"
-    elif cluster_id is None:
-        note += f"; check the cluster id: {listed_id.hex()}"
     return replace(verdict, note=note)
 
 
 def _verify_chain(
-    chain: ChainStore, where: str, genesis: Genesis, head: ChainEnd | None
+    chain: ChainStore, where: str, cluster_id: bytes, head: ChainEnd | None
 ) -> VerifyResult:
     """Verify every block. If `head` is given, the chain must end with that block."""
-    steps = audit_store(chain, genesis=genesis)
+    steps = audit_store(chain, cluster_id=cluster_id)
     verdict = walk("chain", where, steps, total=chain.last_index + 1)
     is_sound = verdict.finding is None
     if is_sound and head is not None and head != head_at(chain, verdict.through):

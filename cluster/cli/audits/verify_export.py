@@ -13,12 +13,9 @@ from bitnexus.cluster.output import progress_bar
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExportResult(VerifyResult):
-    """The result of verifying an export. Hashes are in hex."""
+    """The result of verifying an export."""
 
-    cluster_id: str = ""
     lines: int = 0
-    block_hash: str = ""
-    """The hash of the last block."""
     sealer: str | None = None
     """The member that signed the last block."""
     signer: str | None = None
@@ -34,10 +31,9 @@ def verify_export(file: Path, *, cluster_id: bytes | None) -> ExportResult:
         with progress_bar(f"verify {file.name}", total=file.stat().st_size) as move:
             proved = audit_export(file, cluster_id=cluster_id, on_bytes=move)
     except ExportFaultError as error:
-        finding = AuditFailure(error.index, f"line {error.line}: {error.what}")
-        return _refused(file, finding)
+        return ExportResult.of("export", str(file), error.tally)
     except ExportProofError as error:
-        return _refused(file, AuditFailure(0, str(error)))
+        return ExportResult(subject="export", where=str(file), finding=AuditFailure(0, str(error)))
     except OSError as error:
         detail = f"{error.filename or file}: {error.strerror}"
         if isinstance(error, FileNotFoundError) and error.filename == str(proof_path(file)):
@@ -49,28 +45,18 @@ def verify_export(file: Path, *, cluster_id: bytes | None) -> ExportResult:
     return _verdict(file, proved)
 
 
-def _refused(file: Path, finding: AuditFailure) -> ExportResult:
-    through = finding.index - 1
-    return ExportResult(subject="export", where=str(file), through=through, finding=finding)
-
-
 def _verdict(file: Path, proved: ProvedExport) -> ExportResult:
-    last, cluster_id = proved.chain.last, proved.chain.cluster_id.hex()
     note = "its last block is the genesis"
     if proved.signer is not None:
         note = f"signed by {proved.signer.name}"
     elif proved.sealer is not None:
         note = f"its last block is signed by {proved.sealer.name}"
-    return ExportResult(
-        subject="export",
-        where=str(file),
-        through=last.index,
-        transactions=proved.transactions,
-        cluster_records=proved.chain.cluster_records,
+    return ExportResult.of(
+        "export",
+        str(file),
+        proved.tally,
         note=note,
-        cluster_id=cluster_id,
         lines=proved.lines,
-        block_hash=last.hash.hex(),
         sealer=None if proved.sealer is None else proved.sealer.name,
         signer=None if proved.signer is None else proved.signer.name,
         head=proved.head,

@@ -4,88 +4,80 @@ The canonical bytes, hashes, roots and signatures are recomputed from the JSON r
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
-from bitnexus.cluster.calls import open_client
+from bitnexus.cluster.calls import CommandClient, open_client
 from bitnexus.cluster.cli.audits.verify_result import VerifyResult
-from bitnexus.cluster.offline.audit import AuditFailure, ChainAuditor, check_served_block
+from bitnexus.cluster.offline.audit import check_served_block
+from bitnexus.cluster.offline.chain_auditor import AuditFailure, ChainAuditor, Tally, other_cluster
 from bitnexus.cluster.output import progress_bar
-from bitnexus.consensus.membership.members import Genesis
-from bitnexus.node.client.errors import AccessError, NotFoundError, RejectedError
-from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.client.errors import (
+    AccessError,
+    ClusterMismatchError,
+    NotFoundError,
+    RejectedError,
+)
 from bitnexus.node.client.policy.urls import hide_passwords
-from bitnexus.node.protocol.shapes import BlockDetail
+from bitnexus.node.protocol.problem_kinds import TYPE_PREFIX, ProblemKind
 
 _AHEAD: Final = 16
 """The number of blocks that are requested concurrently."""
+_OTHER_CLUSTER: Final = TYPE_PREFIX + ProblemKind.CLUSTER_MISMATCH
 
 
 async def verify_nodes(
-    urls: Sequence[str], *, genesis: Genesis | None, timeout_s: float
+    urls: Sequence[str], *, cluster_id: bytes | None, timeout_s: float
 ) -> list[VerifyResult]:
     """Verify the chain that each node serves, and check that the chains agree."""
     verdicts: list[VerifyResult] = []
-    longest: list[str] = []
+    hashes: list[bytes] = []
     for url in urls:
-        auditor = ChainAuditor(genesis)
-        hashes: list[str] = []
-        async with open_client([url], timeout_s=timeout_s) as ledger:
-            last_index = (await ledger.cluster()).applied_index
-            with progress_bar(f"verify {hide_passwords(url)}", total=last_index + 1) as move:
-                finding = await _walk_node(ledger, last_index, auditor, hashes, longest, move)
-        own = 1 + len(auditor.changes) + auditor.token_records.total()
-        verdicts.append(
-            VerifyResult(
-                subject="node",
-                where=hide_passwords(url),
-                through=auditor.next_index - 1,
-                transactions=auditor.transactions,
-                finding=finding,
-                changes=tuple(auditor.changes),
-                cluster_records=own if hashes else 0,
-            )
-        )
-        if finding is not None:
+        tally, where = Tally(), hide_passwords(url)
+        async with open_client([url], timeout_s=timeout_s, cluster_id=cluster_id) as ledger:
+            try:
+                await _walk_node(ledger, where, ChainAuditor(cluster_id), tally, hashes)
+            except ClusterMismatchError as error:
+                if cluster_id is None or error.problem.type != _OTHER_CLUSTER:
+                    raise
+                tally.finding = other_cluster(cluster_id)
+        verdicts.append(VerifyResult.of("node", where, tally))
+        if tally.finding is not None:
             break
-        longest = max(longest, hashes, key=len)
     return verdicts
 
 
 async def _walk_node(
-    ledger: LedgerClient,
-    last_index: int,
-    auditor: ChainAuditor,
-    hashes: list[str],
-    others: Sequence[str],
-    move: Callable[[int], None],
-) -> AuditFailure | None:
-    """Verify a node's blocks and return the first failure. `others` has another node's hashes."""
+    ledger: CommandClient, where: str, auditor: ChainAuditor, tally: Tally, hashes: list[bytes]
+) -> None:
+    """Add a node's blocks to `tally`, up to the first finding. `hashes` is the longest chain."""
+    last_index = (await ledger.cluster()).applied_index
     try:
-        async for served in _served_blocks(ledger, last_index):
-            finding = check_served_block(auditor, served)
-            if finding is not None:
-                return finding
-            hashes.append(served.hash)
-            known = others[served.index] if served.index < len(others) else served.hash
-            if known != served.hash:
-                detail = f"fork: the hash is {served.hash} here, but {known} on another node"
-                return AuditFailure(served.index, detail)
-            move(served.index + 1)
-    except AccessError:
-        raise  # an access error is not a fault of the chain
+        with progress_bar(f"verify {where}", total=last_index + 1) as move:
+            async for served in _served_blocks(ledger, last_index):
+                step = check_served_block(auditor, served)
+                if step.index == len(hashes):
+                    hashes.append(step.block_hash)
+                if step.finding is None and (known := hashes[step.index]) != step.block_hash:
+                    detail = f"{step.block_hash.hex()} here, but {known.hex()} on another node"
+                    tally.finding = AuditFailure(step.index, f"fork: the hash is {detail}")
+                else:
+                    tally.add(step)
+                if tally.finding is not None:
+                    return
+                move(step.index + 1)
+    except AccessError, ClusterMismatchError:
+        raise  # these errors are not faults of a block
     except NotFoundError:
-        return AuditFailure(auditor.next_index, "the node does not serve this block")
+        tally.finding = AuditFailure(auditor.next_index, "the node does not serve this block")
     except RejectedError as error:
-        return AuditFailure(
-            auditor.next_index, f"the node rejected the request for this block: {error}"
-        )
-    return None
+        detail = f"the node rejected the request for this block: {error}"
+        tally.finding = AuditFailure(auditor.next_index, detail)
 
 
-async def _served_blocks(ledger: LedgerClient, last_index: int) -> AsyncIterator[BlockDetail]:
-    """Yield blocks 0 to `last_index` in order, fetching several concurrently."""
+async def _served_blocks(ledger: CommandClient, last_index: int) -> AsyncIterator[bytes]:
+    """Yield the JSON of blocks 0 to `last_index` in order, fetching several concurrently."""
     for first in range(0, last_index + 1, _AHEAD):
         indexes = range(first, min(first + _AHEAD, last_index + 1))
-        for detail in await asyncio.gather(*(ledger.block(index) for index in indexes)):
-            yield detail
+        for served in await asyncio.gather(*map(ledger.served_block, indexes)):
+            yield served

@@ -2,8 +2,9 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Any, Self
 
-from bitnexus.cluster.offline.audit import AuditFailure, MemberChange, Step
+from bitnexus.cluster.offline.chain_auditor import AuditFailure, MemberChange, Step, Tally
 from bitnexus.cluster.output import progress_bar
 
 
@@ -12,7 +13,7 @@ class VerifyResult:
     """The result of verifying one subject. Blocks 0 to `through` are valid."""
 
     subject: str
-    """What was verified: `chain`, `index`, `repository`, `node` or `postgres`."""
+    """What was verified: `chain`, `index`, `repository`, `export`, `node` or `postgres`."""
     where: str
     through: int = -1
     transactions: int = 0
@@ -22,27 +23,33 @@ class VerifyResult:
     """The membership changes in the valid blocks."""
     cluster_records: int = 0
     """The number of internal transactions: the genesis, membership and token records."""
+    cluster_id: str = ""
+    block_hash: str = ""
+    """The hashes of block 0 and of block `through` in hex. Empty for an index and PostgreSQL."""
+
+    @classmethod
+    def of(cls, subject: str, where: str, tally: Tally, **more: Any) -> Self:  # noqa: ANN401 - other fields
+        """Return the result of an audit."""
+        own = 1 + len(tally.changes) + tally.token_records
+        return cls(
+            subject=subject,
+            where=where,
+            through=tally.through,
+            transactions=tally.transactions,
+            finding=tally.finding,
+            changes=tally.changes,
+            cluster_records=own if tally.cluster_id else 0,
+            cluster_id=tally.cluster_id.hex(),
+            block_hash=tally.block_hash.hex(),
+            **more,
+        )
 
 
 def walk(subject: str, where: str, steps: Iterator[Step], *, total: int) -> VerifyResult:
     """Run an audit with a progress bar for `total` blocks, and return its result."""
-    through, transactions, tokens, finding = -1, 0, 0, None
-    changes: list[MemberChange] = []
+    tally = Tally()
     with progress_bar(f"verify {subject}", total=total) as move:
         for step in steps:
-            finding = step.finding
-            if finding is None:
-                through = step.index
-                transactions += step.transactions
-                tokens += step.token_records
-                changes += [] if step.change is None else [step.change]
-                move(min(step.index + 1, total))
-    return VerifyResult(
-        subject=subject,
-        where=where,
-        through=through,
-        transactions=transactions,
-        finding=finding,
-        changes=tuple(changes),
-        cluster_records=1 + len(changes) + tokens if subject != "index" and through >= 0 else 0,
-    )
+            tally.add(step)
+            move(min(tally.through + 1, total))
+    return VerifyResult.of(subject, where, tally)

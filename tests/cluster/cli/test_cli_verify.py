@@ -71,11 +71,13 @@ def test_a_valid_directory_reports_its_chain_and_index(stage):
     result = stage.verify()
     assert (result.code, result.stderr) == (0, "")
     rows = [line.split() for line in result.stdout.splitlines()]
+    advice = "Check it, or pass --cluster-id or --genesis."
     assert rows == [
         ["what", "where", "blocks", "transactions", "verdict"],
         ["chain", str(stage.folder / "chain"), "5", "9", "valid"],
         ["index", str(stage.folder / "index"), "5", "9", "valid"],
         f"{stage.folder / 'chain'}: 8 user transactions, 1 internal".split(),
+        f"The cluster id is {stage.author.genesis.hash.hex()}. {advice}".split(),
         "To check a PostgreSQL copy, pass --postgres DSN with --data-dir.".split(),
     ]
 

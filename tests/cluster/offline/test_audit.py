@@ -28,11 +28,9 @@ from bitnexus.consensus.block import (
     tip_after,
     transaction_id,
 )
-from bitnexus.consensus.membership.members import genesis_of
 from bitnexus.consensus.merkle import CompactRange
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.api.messages.serializers import block_detail
-from bitnexus.node.protocol.shapes import BlockDetail
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.errors import (
     DamagedBlockError,
@@ -119,14 +117,15 @@ def ledger():
 def test_valid_chain_is_audited_completely(ledger):
     """Each block is one step, which reports its number of transactions."""
     steps = list(audit_store(ledger.chain))
-    assert steps == [Step(index, count) for index, count in enumerate([1, 0, 2, 2, 2, 0, 1])]
+    assert list(enumerate([1, 0, 2, 2, 2, 0, 1])) == [(s.index, s.transactions) for s in steps]
+    assert not any(step.finding for step in steps)
 
 
 def test_chain_with_another_genesis_than_expected_is_refused(ledger):
-    own = genesis_of(ledger.author.genesis)
-    assert all(step.finding is None for step in audit_store(ledger.chain, genesis=own))
-    other = genesis_of(make_genesis(name="other"))
-    (step,) = audit_store(ledger.chain, genesis=other)
+    own = ledger.author.genesis.hash
+    assert all(step.finding is None for step in audit_store(ledger.chain, cluster_id=own))
+    other = make_genesis(name="other").hash
+    (step,) = audit_store(ledger.chain, cluster_id=other)
     assert step.index == 0
     assert step.finding.what.startswith("cluster: ")
 
@@ -420,9 +419,11 @@ PAYLOADS = [
 
 
 def as_served(ledger, index):
-    """Return a block as a client decodes it from a response."""
-    raw = msgspec.json.encode(block_detail(ledger.chain.block(index)))
-    return msgspec.json.decode(raw, type=BlockDetail)
+    return block_detail(ledger.chain.block(index))
+
+
+def finding_in(auditor, detail):
+    return check_served_block(auditor, msgspec.json.encode(detail)).finding
 
 
 def test_chain_served_as_json_is_the_same_chain(ledger):
@@ -435,7 +436,7 @@ def test_chain_served_as_json_is_the_same_chain(ledger):
     ]
     ledger.save(ledger.author.seal(raws, term=3))
     auditor = ChainAuditor()
-    findings = [check_served_block(auditor, as_served(ledger, index)) for index in range(8)]
+    findings = [finding_in(auditor, as_served(ledger, index)) for index in range(8)]
     assert findings == [None] * 8
     assert auditor.tip == tip_after(ledger.chain.tip(6), ledger.chain.block(7))
 
@@ -457,9 +458,9 @@ def test_node_that_serves_a_changed_block_is_found(ledger, field, value, what):
     """The re-encoded fields must match the hash and pass the rules."""
     auditor = ChainAuditor()
     for index in range(3):
-        assert check_served_block(auditor, as_served(ledger, index)) is None
+        assert finding_in(auditor, as_served(ledger, index)) is None
     spoilt = msgspec.structs.replace(as_served(ledger, 3), **{field: value})
-    finding = check_served_block(auditor, spoilt)
+    finding = finding_in(auditor, spoilt)
     assert finding.index == 3
     assert finding.what.startswith(what)
 
@@ -477,13 +478,11 @@ def test_node_that_serves_a_changed_transaction_is_found(ledger, field, value, w
     """The transactions root is recomputed, and JSON that cannot be encoded is a finding too."""
     auditor = ChainAuditor()
     for index in range(3):
-        check_served_block(auditor, as_served(ledger, index))
+        finding_in(auditor, as_served(ledger, index))
     detail = as_served(ledger, 3)
     first, *rest = detail.transactions
     changed = msgspec.structs.replace(first, **{field: value})
-    finding = check_served_block(
-        auditor, msgspec.structs.replace(detail, transactions=[changed, *rest])
-    )
+    finding = finding_in(auditor, msgspec.structs.replace(detail, transactions=[changed, *rest]))
     assert (3, True) == (finding.index, finding.what.startswith(what))
 
 

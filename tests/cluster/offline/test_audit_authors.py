@@ -23,7 +23,7 @@ def first_finding(items, check=ChainAuditor.check):
 
 
 def check_json(auditor, text):
-    return check_served_block(auditor, msgspec.json.decode(text, type=BlockDetail))
+    return check_served_block(auditor, text).finding
 
 
 @pytest.mark.parametrize("switches", [(4,), (2, 3, 4)])
@@ -39,7 +39,7 @@ def test_node_that_serves_another_author_is_reported(field, shown):
     assert block[field][0].pop("author")
     block[field][0] |= {"author": shown} if shown else {}
     finding = first_finding([*texts, msgspec.json.encode(block)], check_json)
-    assert "the JSON fields do not match the stored decisions" in str(finding)
+    assert f"the field '$.{field}.0.author' does not match the block" in str(finding)
 
 
 def test_author_that_is_changed_in_the_stored_decision_too_is_reported():

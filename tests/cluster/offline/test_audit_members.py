@@ -14,7 +14,6 @@ from bitnexus.consensus.block import check_transaction
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.api.messages.serializers import block_detail
-from bitnexus.node.protocol.shapes import BlockDetail
 from bitnexus.storage.chain.memory import MemoryChain
 from tests.storage.membership_chain import MembershipChain
 
@@ -191,5 +190,5 @@ def test_the_members_are_followed_over_http(member_chain):
     auditor = ChainAuditor()
     for block in member_chain.blocks:
         raw = msgspec.json.encode(block_detail(block))
-        assert check_served_block(auditor, msgspec.json.decode(raw, type=BlockDetail)) is None
+        assert check_served_block(auditor, raw).finding is None
     assert [2, 4, 5] == [change.index for change in auditor.changes]

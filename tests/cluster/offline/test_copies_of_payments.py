@@ -44,7 +44,8 @@ def test_an_export_states_the_amounts_and_is_verified(books, tmp_path, what):
     export_blocks(books.blocks, file := tmp_path / "export.jsonl", what)
     assert "bitnexus-export/4" == proof_format(file)
     assert (
-        books.blocks[-1].hash == audit_export(file, cluster_id=books.blocks[0].hash).chain.last.hash
+        books.blocks[-1].hash
+        == audit_export(file, cluster_id=books.blocks[0].hash).tally.block_hash
     )
     lines = json_lines(file)
     decisions = [
@@ -67,7 +68,7 @@ def test_a_resumed_export_keeps_its_lines_and_raises_its_format(tmp_path):
     assert "bitnexus-export/2" == proof_format(file)
     export_blocks(blocks, file, What.BLOCKS, secret=bytes(32))
     assert "bitnexus-export/3" == proof_format(file)
-    assert blocks[-1].hash == audit_export(file, cluster_id=blocks[0].hash).chain.last.hash
+    assert blocks[-1].hash == audit_export(file, cluster_id=blocks[0].hash).tally.block_hash
     assert not re.search("options|remainder|ceiling", file.read_text())
 
 

@@ -29,7 +29,7 @@ def file(tmp_path):
 def test_an_export_is_verified_and_shows_the_balances(bank, file, what):
     assert 1 == export_blocks(bank.chain, file, what)[1]
     proved = audit_export(file, cluster_id=bank.genesis.hash)
-    assert (bank.chain[-1].hash, 1) == (proved.chain.last.hash, proved.chain.cluster_records)
+    assert bank.chain[-1].hash == proved.tally.block_hash
     assert "bitnexus-export/2" == proof_format(file)
     lines = json_lines(file)
     decisions = [line["decision"] for line in lines if "decision" in line]
@@ -54,7 +54,7 @@ def test_a_resumed_export_changes_its_format_at_the_switch(bank, file, what, sec
     for block in bank.chain:
         export_blocks(bank.chain[: block.index + 1], file, what, secret=secret)
         assert f"bitnexus-export/{1 if block.index < 2 else 2}" == proof_format(file)
-        assert block.hash == audit_export(file).chain.last.hash
+        assert block.hash == audit_export(file).tally.block_hash
     export_blocks(bank.chain, whole := file.with_name("whole.jsonl"), what)
     assert whole.read_bytes() == file.read_bytes()
 
@@ -69,7 +69,7 @@ def test_a_changed_readable_field_is_found(bank, file, what, monkeypatch):
         lambda *given: [line.replace(b'"39.99"', b'"99.99"') for line in honest(*given)],
     )
     export_blocks(bank.chain, file, what)
-    with pytest.raises(ExportFaultError, match=r"block 4: .*(does not match the|not in canonical)"):
+    with pytest.raises(ExportFaultError, match=r"block 4: the field .* does not match the block"):
         audit_export(file)
 
 
@@ -85,7 +85,7 @@ def test_a_wrong_balance_that_a_member_signed_is_found(bank, file, what):
 @each_kind
 def test_an_export_shows_signers_and_keys(file, what):
     export_blocks(Bank().trade_signed(), file, what)
-    assert 8 == audit_export(file).chain.last.index
+    assert 8 == audit_export(file).tally.through
     lines = [line for line in json_lines(file) if line["index"] == 8]
     decisions = lines[0].get("decisions") or [line["decision"] for line in lines]
     signers = [[], [BEN, ANN], [], [ANN, EVE], [EVE], [ANN], [], [EVE]]
@@ -115,7 +115,7 @@ def test_a_chain_with_a_duplicate_id_is_exported_and_resumed(file, what):
     export_blocks(bank.chain[:3], file, what, on_duplicate=duplicates.append)
     assert [2] == [one.index for one in duplicates]
     assert 1 == export_blocks(bank.chain, file, what)[0]
-    with pytest.raises(ExportFaultError, match="block 2: duplicate transaction id"):
+    with pytest.raises(ExportFaultError, match=r"block 2: transaction 0: id: .* is already in"):
         audit_export(file)
 
 

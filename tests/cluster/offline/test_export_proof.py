@@ -2,7 +2,6 @@
 
 import json
 import random
-from dataclasses import replace
 
 import msgspec
 import pytest
@@ -188,7 +187,7 @@ def test_edited_field_of_the_proof_is_rejected_or_not_reported(tmp_path, what):
             proved = audit_export(file)
         except ExportFaultError, ExportProofError:
             return None
-        return proved.chain.cluster_id, proved.chain.last.hash, replace(proved, chain=None)
+        return proved
 
     honest = reported("".join(f"{json.dumps(part)}\n" for part in parts))
     assert honest is not None
@@ -279,7 +278,7 @@ def test_verify_export_refuses_bad_arguments(tmp_path, made):
     proof_of(file).unlink()
     assert "--resume" in verify(file).error
     assert ExitCode.USAGE == verify(file, "--data-dir", tmp_path).code
-    assert ExitCode.USAGE == run("verify", "--cluster-id", "00" * 32).code
+    assert ExitCode.USAGE == run("verify", "--cluster-id", "00").code
 
 
 @WHAT
@@ -380,4 +379,4 @@ def test_any_pair_that_a_crash_leaves_is_completed(tmp_path, monkeypatch, what, 
             path.write_bytes(kept + bytes(chance.choice([0, 0, 4096])))
         write_export(source, file, may_resume=True, **options)
         assert whole == file.read_bytes()
-        assert BLOCKS == audit_export(file, cluster_id=MEMBER_CHAIN.genesis.hash).chain.last.index
+        assert BLOCKS == audit_export(file, cluster_id=MEMBER_CHAIN.genesis.hash).tally.through

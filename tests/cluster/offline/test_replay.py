@@ -3,7 +3,6 @@
 import tracemalloc
 from contextlib import closing
 
-import msgspec
 import pytest
 
 from bitnexus.cluster.errors import CommandError, ExitCode
@@ -11,7 +10,6 @@ from bitnexus.cluster.offline.audit import (
     ChainAuditor,
     audit_index,
     audit_store,
-    check_served_block,
 )
 from bitnexus.cluster.offline.backup import head_at, make_backup
 from bitnexus.cluster.offline.replay import Replay
@@ -19,8 +17,6 @@ from bitnexus.cluster.offline.restore import open_backup, restore_chain, restore
 from bitnexus.consensus.accounts.amounts import format_units
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.membership.members import dump_genesis, genesis_of
-from bitnexus.node.api.messages.serializers import verifiable_block
-from bitnexus.node.protocol.shapes import BlockDetail
 from bitnexus.storage.chain.salvage import known_membership
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import IndexMismatchError
@@ -101,20 +97,6 @@ def test_a_signed_block_that_breaks_the_rules_is_reported(bank, kind, defect, ex
     finding = first_finding(bank.chain, REPLAYS[kind](bank))
     assert finding.startswith(f"block {block.index}: ")
     assert expected in finding
-
-
-def test_blocks_are_verified_as_a_node_serves_them(bank):
-    def findings(old, new):
-        auditor = ChainAuditor()
-        for block in bank.chain:
-            text = msgspec.json.encode(verifiable_block(block)).replace(old, new)
-            yield check_served_block(auditor, msgspec.json.decode(text, type=BlockDetail))
-
-    assert not any(findings(b"", b""))
-    expected = "block 4: the JSON fields do not match the stored decisions"
-    for old, new in ((b'"60.01"', b'"99.01"'), (b'"shipped"', b'"ordered"')):
-        assert expected == str(next(filter(None, findings(old, new))))
-    assert any(findings(b'"held":"0.00"}', b'"held":"1.00"}'))
 
 
 def test_a_decision_before_the_switch_is_reported():

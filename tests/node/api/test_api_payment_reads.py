@@ -13,9 +13,8 @@ from bitnexus import DeclinedError, GroupPlace, NotFoundError
 from bitnexus.cluster.offline.audit import ChainAuditor, check_served_block
 from bitnexus.node.api.messages.serializers import verifiable_block
 from bitnexus.node.books import read_budget
-from bitnexus.node.protocol.account_types import Transfer
+from bitnexus.node.protocol.account_types import Transfer, encode_exact
 from bitnexus.node.protocol.input.identifiers import id_to_uuid
-from bitnexus.node.protocol.shapes import BlockDetail
 from tests.node.payment_books import blocks_of, node_of, opened_ledger, payment_ledger
 
 pytestmark = pytest.mark.asyncio
@@ -215,9 +214,8 @@ async def test_events_are_complete(ledger):
 async def test_served_blocks_pass_verification(ledger):
     auditor = ChainAuditor()
     for block in await blocks_of(ledger):
-        served = msgspec.json.encode(verifiable_block(block))
-        detail = msgspec.json.decode(served, type=BlockDetail)
-        assert check_served_block(auditor, detail) is None
+        served = encode_exact(verifiable_block(block))
+        assert check_served_block(auditor, served).finding is None
 
 
 @pytest.mark.parametrize("seed", range(8))

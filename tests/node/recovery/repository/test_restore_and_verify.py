@@ -144,7 +144,7 @@ def test_verify_reports_the_blocks_and_checks_the_cluster(location, member_chain
     )
     (verdict,) = result.document["verdicts"]
     assert (0, 30, 31) == (result.code, verdict["through"], verdict["transactions"])
-    assert 9 == run("verify", "--repository", location, "--cluster-id", "0" * 64).code
+    assert 19 == run("verify", "--repository", location, "--cluster-id", "0" * 64).code
     assert 7 == run("verify", "--repository", location / "nothing").code
 
 
