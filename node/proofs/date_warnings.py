@@ -57,6 +57,17 @@ def period_warning(day: str | None, last_us: int) -> dict[str, str]:
     }
 
 
+def funds_warning(day: str | None, last_us: int) -> dict[str, str]:
+    """Warn if a proof whose balance no entry supports is for a day before its last block."""
+    if day is None or day >= day_of(last_us):
+        return {}
+    return {
+        "funds_not_proved": f"The proof does not show that the account had this balance on {day}. "
+        "The figure results from booking dates, and the proof lists no transfer. For a proof of "
+        "funds, request a proof by recording time."
+    }
+
+
 def transfer_warning(date: str | None, last_us: int) -> dict[str, str]:
     """Warn if a transfer's booking date is after the last block that the proof shows."""
     if (date or "") <= (last := day_of(last_us)):

@@ -37,6 +37,7 @@ class ShortPeriod:
         first_lock: ProvedLock | None,
     ) -> None:
         self.summary = first
+        self.has_entries = False
         self.attesters: tuple[Member, ...] = ()
         """The signers of the note that has the fewest signatures."""
         self._balance, self._held = int(first.opening_balance), int(first.opening_held)
@@ -103,6 +104,7 @@ class ShortPeriod:
         ):
             raise ProofError(field, f"version {row.version} shows that the lock was not in force")
         self._last = row.date, row.version
+        self.has_entries = True
         self._balance, self._held = self._balance + state.amount, int(row.held)
         self.dated_range = _range(*self.dated_range, self._balance)
         self.highest_dated_held = max(self.highest_dated_held, self._held)

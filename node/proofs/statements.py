@@ -50,6 +50,7 @@ from bitnexus.node.proofs.cosignatures import Cosignature
 from bitnexus.node.proofs.date_warnings import (
     LateEntries,
     balance_warning,
+    funds_warning,
     held_warning,
     period_warning,
     transfer_warning,
@@ -137,8 +138,8 @@ class ProvedStatement:
     """By booking date, the account's actual balance at the head, which counts all dates."""
     warnings: dict[str, str] = dataclass_field(default_factory=dict)
     """Messages by code: `changed_after_lock`, `balance_never_held`, `amount_never_reserved`,
-    `future_period`, `future_transfer` and `recorded_late`. Show them with the balances, because
-    senders choose the booking dates."""
+    `future_period`, `funds_not_proved`, `future_transfer` and `recorded_late`. Show them with the
+    balances, because senders choose the booking dates."""
     short: bool = False
     """True if only the entries are proved. `attesters` then vouch for the balances, the held
     amounts, the lock in force, and that no entry is missing."""
@@ -294,6 +295,8 @@ class StatementVerifier:
         warnings |= balance_warning(short.dated_range, short.recorded_range, *unit)
         warnings |= held_warning(short.highest_dated_held, short.highest_held, *unit)
         warnings |= period_warning(last or first, last_us)
+        if not short.has_entries and int(summary.closing_balance):
+            warnings |= funds_warning(last, last_us)
         members = (*anchor.roster.latest.members, *short.attesters)
 
         def exact(units: str) -> Decimal:

@@ -10,7 +10,7 @@ import { isIncluded, isSigned, leafOf, sha256 } from "./proof_crypto.js";
 import { checkProof, describeBlock, describeHead, inSteps, namesOf, parseHead, readBlock, verifyAnchor, verifySigner } from "./proof.js";
 import { AUTHOR, LEAF, RESULT, asBoolean, asMicros, decode, decodeOperation, describeOperation, orNull, when } from "./decision_parts.js";
 import { BookingOrder, bookingDate, isDay, lockWarning } from "./booking_dates.js";
-import { LateEntries, balanceWarning, decisionWarnings, heldWarning, larger, periodWarning, transferWarning } from "./date_warnings.js";
+import { LateEntries, balanceWarning, decisionWarnings, fundsWarning, heldWarning, larger, periodWarning, transferWarning } from "./date_warnings.js";
 import { SUMMARY, ShortPeriod } from "./short_period.js";
 
 const UNLISTED = "The proof does not show when earlier transfers were recorded, so the";
@@ -360,6 +360,7 @@ class Statement {
         ...balanceWarning(short.datedRange, short.recordedRange, show),
         ...heldWarning(short.highestDatedHeld, short.highestHeld, show),
         ...periodWarning(to ?? from, time),
+        ...(entries.length === 0 && summary.closing_balance !== 0n && fundsWarning(to, time)),
         ...transferWarning(short.last.date, time),
         ...this.late.warning(),
       },

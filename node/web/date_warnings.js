@@ -30,6 +30,11 @@ const periodWarning = (day, last) => ((day ?? "") <= dayOf(last) ? {} : {
   future_period: `The period includes ${day}, but the proof's last block is from ${dayOf(last)} (UTC). The proof does not show what the account held on a later day.`,
 });
 
+/** Warn if a proof whose balance no entry supports is for a day before its last block. */
+const fundsWarning = (day, last) => (day === null || day >= dayOf(last) ? {} : {
+  funds_not_proved: `The proof does not show that the account had this balance on ${day}. The figure results from booking dates, and the proof lists no transfer. For a proof of funds, request a proof by recording time.`,
+});
+
 const transferWarning = (date, last) => ((date ?? "") <= dayOf(last) ? {} : {
   future_transfer: `A transfer is dated ${date}, but it was already recorded by ${dayOf(last)} (UTC). The sender chose that booking date.`,
 });
@@ -63,4 +68,4 @@ function decisionWarnings(date, timestamp) {
   return { ...transferWarning(date, timestamp), ...late.warning() };
 }
 
-export { LateEntries, balanceWarning, dayOf, decisionWarnings, heldWarning, larger, periodWarning, rangeOf, transferWarning };
+export { LateEntries, balanceWarning, dayOf, decisionWarnings, fundsWarning, heldWarning, larger, periodWarning, rangeOf, transferWarning };

@@ -100,6 +100,7 @@ def late_cases():
     for first, last in LATE_COUNTS:
         yield f"late {first} {last}", lines(by_date(BACKDATED, first, last))
         yield f"late short {first} {last}", lines(short(BACKDATED, first, last))
+        yield f"late short balance {last}", lines(short(BACKDATED, None, last, balance_only=True))
         yield f"late balance {last}", lines(by_date(BACKDATED, None, last, balance_only=True))
 
 

@@ -327,10 +327,10 @@ def balance(
     trust: TrustOptions,
     nodes: ClientOptions,
 ) -> None:
-    """Show an account's balance, now or in the past."""
+    """Show an account's balance, now or in the past. --proof defaults to --by time."""
     known, policy = read_trust(trust, proof, short=short)
     if proof is not None:
-        by = proof_basis(past.by, past.at, short=short)
+        by = past.by if short is None else proof_basis(past.by, past.at, short=short)
 
         async def fetch(ledger: LedgerClient, out: BinaryIO, _: OnEntry) -> ProvedStatement:
             proved = await ledger.balance_proof(

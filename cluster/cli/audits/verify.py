@@ -116,7 +116,6 @@ def verify_command(  # noqa: PLR0913 - one argument per option
 
     --data-dir checks a chain on disk and its index. Without any source, the chains that the nodes
     serve over HTTP are checked. Stops at the first invalid block and exits with code 19.
-    Without a trusted cluster id, a data directory is checked against its own genesis file.
     """
     known = known_cluster(genesis, cluster_id, needed_by="--export" if export_file else None)
     if (export_file, repository, backup_of) != (None, None, None):

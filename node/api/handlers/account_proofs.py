@@ -42,11 +42,13 @@ from bitnexus.node.api.handlers.witnessed import choose_head
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.messages.query import ChoiceParam, IntParam, Query, TextParam
 from bitnexus.node.api.messages.reply import Reply
+from bitnexus.node.books.account_reads import AccountReader
 from bitnexus.node.books.period_reads import dated_period, read_period
 from bitnexus.node.proofs.disclosure import owner_of
 from bitnexus.node.proofs.make import StatementQuery, WithheldDateError
 from bitnexus.node.proofs.period_note import Cursor
 from bitnexus.node.proofs.shapes import CURSOR_PATTERN, MAX_PAGE_ENTRIES, StatementPage, period_of
+from bitnexus.node.protocol.input.times import Moment
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.index.recent import Place
 
@@ -72,10 +74,15 @@ STATEMENT_PARAMETERS: Final = (
         "short",
         ("true", "false"),
         "By booking date, `true` returns only the period's entries. Members attest the balances,"
-        " and that no entry is missing. `false` discloses the account's whole history",
+        " and that no entry is missing. `false` discloses the account's whole history. The default"
+        " is `true`",
+        has_default=False,
     ),
     ChoiceParam(
-        "balance_only", ("false", "true"), "`true` proves only the balance at `to`, or else now"
+        "balance_only",
+        ("false", "true"),
+        "`true` proves only the balance at `to`, or else now. Without `by` and `short`, the proof"
+        " is by recording time. A day is then refused if its amounts by booking date differ",
     ),
     IntParam("limit", 1, MAX_PAGE_ENTRIES, MAX_PAGE_ENTRIES, "The maximum number of entries"),
     AFTER,
@@ -122,13 +129,17 @@ async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
     if after is not None and query.optional_integer("size") is None:
         detail = "is required with `after`. Pass the `size` of the first page"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.size", detail)
-    days = _days(query)
-    is_short = days is not None and query.choice("short") == "true"
+    is_default_balance = balance_only and not any(map(query.optional_choice, ("by", "short")))
+    days = None if is_default_balance else _days(query)
+    is_short = days is not None and query.optional_choice("short") != "false"
     await barrier(api.node, request)
     size = await read_size(api, request, "size", began_s=began_s)
     head = await choose_head(api, request, size, least_size=size, began_s=began_s)
     wanted = StatementQuery(name, head.size, request.client.users, from_us, to_us, balance_only)
     timeout_ms = query.integer("timeout_ms")
+    if is_default_balance and (at := read_moment(query, "to")) and at.day:
+        async with slot(api.scans, request, timeout_ms):
+            await _require_one_balance(api.node.books, name, head.size - 1, at)
     if days is not None:
         # This can wait for the date index or scan the account, so it must not hold a page's slot.
         scan_slot = slot(api.scans, request, timeout_ms)
@@ -141,10 +152,28 @@ async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
     return await proof_reply(api, request, page, head)
 
 
+async def _require_one_balance(books: AccountReader, name: str, index: int, at: Moment) -> None:
+    """Refuse a day whose amounts depend on `by`, because other reads select it by booking date."""
+    if (booked := await books.account(name, index=index, day=at.day)) is None:
+        return
+    last_index, _ = await books.pin(index, at, by_date=False)
+    recorded = await books.account(name, index=last_index)
+    balance, held = (recorded.balance, recorded.held) if recorded else (0, 0)
+    if (balance, held) != (booked.balance, booked.held):
+        form = f".{booked.decimals}f"
+        detail = (
+            f"is required, because the amounts at the end of {at.day} differ. The recorded balance"
+            f" is {balance:{form}} with {held:{form}} held, and the balance by booking date is"
+            f" {booked.balance:f} with {booked.held:f} held. Pass `time` for a proof of funds, or"
+            " `date`"
+        )
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.by", detail)
+
+
 def _days(query: Query) -> tuple[str | None, str | None] | None:
     """Return the booking dates of a period, or None if it is selected by recording time."""
     after = query.text("after")
-    if after and query.optional_choice("by") is None and query.choice("short") == "true":
+    if after and query.optional_choice("by") is None and query.optional_choice("short") != "false":
         by_date = _SHORT_CURSOR.fullmatch(after) is not None  # a cursor keeps its selection
     else:
         by_date = is_by_date(query, "from", "to")

@@ -105,14 +105,18 @@ class Prover:
         on_entry: Callable[[ProvedEntry], object] | None = None,
     ) -> ProvedStatement:
         """See `LedgerClient.statement_proof`."""
+        is_default_balance = balance_only and by is None and short is None
         by = basis_for(by, *period, default="date" if short else "time")
+        if is_default_balance:
+            by = "time"
         if short and by != "date":
             raise UsageError('a short proof selects by booking date. Pass days, without by="time"')
         short = by == "date" if short is None else bool(short)
         first, last = map(arguments.moment_text, period)
         wanted = (account, balance_only, short, by, *_period(first, last, by))
         path = f"{LEDGER_PATH}accounts/{arguments.path_segment(account)}/proof"
-        query = query_of(**{"from": first}, to=last, balance_only=str(balance_only).lower(), by=by)
+        query = query_of(**{"from": first}, to=last, balance_only=str(balance_only).lower())
+        query |= query_of(by=None if is_default_balance else by)  # the node checks the default
         query |= query_of(short=str(short).lower() if by == "date" else None) | self._query
         response = await self._session.fetch(path, query)
         verifier = StatementVerifier(self._cluster_id, self._policy, on_entry)

@@ -205,7 +205,7 @@ def test_proof_of_a_day_has_the_balance_that_the_command_shows(served, command, 
     bank, _, shop = served.open()
     command(f"transfer {bank} {shop} 700 EUR --date 2020-03-15")
     assert "700.00 EUR\n" == command(f"balance {shop} --at 2020-03-31").stdout
-    shown = command(f"balance {shop} --at 2020-03-31 --proof {tmp_path}/balance").stdout
+    shown = command(f"balance {shop} --at 2020-03-31 --by date --proof {tmp_path}/balance").stdout
     assert "the balance at the end of 2020-03-31 was 700.00 EUR" in shown
     assert "Attested by 1 of 1 member" in shown
     command(f"statement {shop} --from 2020-03-01 --to 2020-03-31 --proof {tmp_path}/march")

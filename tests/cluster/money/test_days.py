@@ -10,8 +10,16 @@ from decimal import Decimal
 
 import pytest
 
+from bitnexus import RejectedError
 from bitnexus.node.api.routes import ROUTES
-from tests.cluster.money.interfaces import fresh, open_accounts
+from tests.cluster.money.interfaces import (
+    Command,
+    Python,
+    RefusedError,
+    TypeScript,
+    fresh,
+    open_accounts,
+)
 
 DAY = "2998-12-31"
 TIME = "2998-12-31T00:00:00Z"
@@ -41,6 +49,11 @@ def by_of(by):
     return {} if by is None else {"by": by}
 
 
+def proof_by(end, by):
+    """Name the default of other reads, which the proof of a balance does not have."""
+    return by or by_of("date" if end == DAY else None)
+
+
 def test_the_table_has_every_route_with_by():
     with_by = {r.operation_id for r in ROUTES if any(p.name == "by" for p in r.parameters)}
     assert ROUTE_READS.keys() == with_by
@@ -66,7 +79,7 @@ def test_python(via, end, by, expected):
         next(via.ledger.statement(name, until=end, **by)).closing_balance,
         via.ledger.entries_page(name, until=end, **by).entries[0].balance,
         via.ledger.trial_balance_page(prefix=name, at=end, **by).sums[0].balance,
-        via.ledger.balance_proof(name, at=end, **by).closing_balance,
+        via.ledger.balance_proof(name, at=end, **proof_by(end, by)).closing_balance,
         via.ledger.statement_proof(name, until=end, **by).closing_balance,
     ]
     assert [expected] * len(balances) == list(map(Decimal, balances))
@@ -81,7 +94,7 @@ def test_typescript(typescript, end, by, expected):
         call("entriesPage", name, to)["entries"][0]["balance"],
         call("statementPage", name, to)["closing_balance"],
         call("trialBalance", at | {"prefix": name})["sums"][0]["balance"],
-        call("balanceProof", name, at)["closing_balance"],
+        call("balanceProof", name, {"at": end} | proof_by(end, by_of(by)))["closing_balance"],
         call("statementProof", name, to)["closing_balance"],
     ]
     assert [expected] * len(balances) == list(map(Decimal, balances))
@@ -98,6 +111,33 @@ def test_commands(command, end, by, expected):
         sum(Decimal(json.loads(row)["amount"]) for row in rows),
     ]
     assert [expected] * len(balances) == list(map(Decimal, balances))
+
+
+def proved_by(via, name, directory):
+    """Request the default proof of a balance at the end of `DAY`, and return its selection."""
+    match via:
+        case Command():
+            options = "--at", DAY, "--proof", directory / name, "--json"
+            return via.run("balance", name, *options).document["by"]
+        case TypeScript():
+            return via.call("balanceProof", name, {"at": DAY})["by"]
+        case Python():
+            try:
+                return via.ledger.balance_proof(name, at=DAY).by
+            except RejectedError as error:
+                raise RefusedError(str(error)) from error
+    page = via.read(["accounts", name, "proof"], {"to": DAY, "balance_only": "true"})
+    return "date" if "booking" in page else "time"
+
+
+@pytest.mark.parametrize(
+    "via", ["http", "elixir", "command", "python", "memory", "typescript"], indirect=True
+)
+def test_default_proof_of_a_balance_is_by_recording_time_or_is_refused(via, tmp_path):
+    (empty,) = open_accounts(via.ledger, "empty")
+    assert "time" == proved_by(via, empty, tmp_path)
+    with pytest.raises(RefusedError, match=r"recorded balance is 2\.00 .* booking date is 0\.00"):
+        proved_by(via, subject(via.ledger), tmp_path)
 
 
 @pytest.mark.parametrize("first", [{}, {"by": "time"}], ids=["by date", "by time"])

@@ -27,8 +27,8 @@ MARCH = {"from": "2025-03-01", "to": "2025-03-31"}
 def claims(proved):
     names = ("opening_balance", "opening_held", "closing_balance", "closing_held", "entries")
     names += ("recorded_balance", "through_us", "lock", "head")
-    # Only the whole history shows the late entries before the period.
-    warnings = proved.warnings | {"recorded_late": None}
+    # Only the whole history shows the late entries before the period, and the recorded funds.
+    warnings = proved.warnings | {"recorded_late": None, "funds_not_proved": None}
     return {name: getattr(proved, name) for name in names} | {"warnings": warnings}
 
 

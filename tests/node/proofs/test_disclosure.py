@@ -153,7 +153,7 @@ REQUESTS = {
     "command": [
         "proof get {ada}:top-up --out",
         "balance {ada} --proof",
-        "balance {ada} --at 2020-03-31 --proof",
+        "balance {ada} --at 2020-03-31 --by date --proof",
         "statement {ada} --from 2020-03-01 --to 2020-03-31 --proof",
     ],
     "python": [

@@ -41,7 +41,9 @@ export async function proveAccount(
   const { from, to } = period;
   const ends = [from, to].filter((end) => end !== undefined);
   const isDated = ends.length > 0 ? !ends.some((end) => end.includes(":")) : period.short;
-  const { by = isDated ? "date" : "time", short = by === "date" } = period;
+  const isDefaultBalance = period.balance_only && period.by === undefined && period.short === undefined;
+  const { by = isDated && !isDefaultBalance ? "date" : "time", short = by === "date" } = period;
+  const selection = isDefaultBalance ? period : { ...period, by, short }; // the node checks the default
   if (short && by !== "date") throw new InvalidContentError("request.short", 'a short proof selects by booking date. Pass days, without by: "time"');
   const [path, size] = [`${BASE}accounts/${pathSegment(account)}/proof`, at_index === undefined ? undefined : at_index + 1];
   const { quorum, ...witnesses } = await policyQuery(nodes, policy); // only the first page needs cosignatures
@@ -51,8 +53,8 @@ export async function proveAccount(
     document += `${text.replaceAll("\n", "")}\n`;
     return page;
   };
-  let page = await nodes.send({ path, query: { ...period, by, short, size, quorum, ...witnesses }, read }, call);
-  while (page.next) page = await nodes.send({ path, query: { ...period, by, short, size: page.size, quorum, after: page.next, consistency: "local" }, read }, call);
+  let page = await nodes.send({ path, query: { ...selection, size, quorum, ...witnesses }, read }, call);
+  while (page.next) page = await nodes.send({ path, query: { ...selection, size: page.size, quorum, after: page.next, consistency: "local" }, read }, call);
 
   const proved = await verifyStatement(document, trustOf(nodes, policy)).catch((error) => blameNode(error, call));
   const isSamePeriod = by === "date"

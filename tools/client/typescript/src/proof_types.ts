@@ -41,7 +41,7 @@ export interface DecisionProofRequest {
 }
 
 interface AccountProofRequest {
-  /** Selects by recording time, which is the default, or by booking date. */
+  /** Selects by recording time or by booking date. By default, only the days of a statement are booking dates. */
   by?: "time" | "date";
   /** By booking date, the proof includes only the period. If false, it discloses the account's whole history. */
   short?: boolean;
@@ -51,7 +51,7 @@ interface AccountProofRequest {
 }
 
 export interface BalanceProofRequest extends AccountProofRequest {
-  /** A day or a time. The default is now. */
+  /** A day or a time. The default is now. A day needs `by` if its amounts by booking date differ from the recorded amounts. */
   at?: string;
 }
 

@@ -111,7 +111,7 @@ test("a forged proof and a valid proof of something else are rejected", async (t
     [{ account: shop }, (node) => node.decisionProof("sale", { account: ada })],
     [{ author: "true" }, (node) => node.decisionProof("sale")],
     [{ quorum: "" }, (node) => node.decisionProof("sale", { policy })],
-    [{ to: "2020-03-31" }, (node) => node.balanceProof(shop)],
+    [{ to: "2020-03-31T00:00:00Z" }, (node) => node.balanceProof(shop)],
     [{ from: "2020-03-31" }, (node) => node.statementProof(shop, { by: "date" })],
     [{ by: "date" }, (node) => node.balanceProof(shop)],
     [{ short: "false" }, (node) => node.statementProof(shop, { by: "date" })],
