@@ -166,8 +166,8 @@ class _ExportVerifier:
         self._stream = stream
         self._opening = opening
         self._auditor = auditor
-        self._signed = Tally()
-        """The tally at the last signature. Later blocks may have been modified."""
+        self._signed: Tally | None = None
+        """The tally at the last signature, if blocks follow it. They may have been modified."""
         self._last: Block | None = None
         self._change_hashes: list[tuple[int, bytes]] = []
         self._digest = hashlib.sha256()
@@ -176,7 +176,7 @@ class _ExportVerifier:
     def fault(self, what: str, *, after: int = 0, index: int | None = None) -> ExportFaultError:
         """Return an error for the last line read, or for the line `after` lines later."""
         index = self.tally.through + 1 if index is None else index
-        return ExportFaultError(self.lines + after, index, what, self._signed)
+        return ExportFaultError(self.lines + after, index, what, self._signed or self.tally)
 
     def take_block(self) -> None:
         """Read the line of one block and verify the block."""
@@ -239,7 +239,7 @@ class _ExportVerifier:
             if name not in {"head", "mac"} and getattr(found, name) != getattr(mark, name):
                 detail = f"{name!r} in the proof does not match the export"
                 raise self.fault(detail, index=last.index)
-        self._signed = copy(self.tally)
+        self._signed = None
 
     def _add(self, block: Block, *, is_signed: bool) -> None:
         """Compare a valid block with the proof's first line, and count the block."""
@@ -249,12 +249,11 @@ class _ExportVerifier:
         if is_format_switch(block) and opening.format not in FORMATS[block.header.version - 1 :]:
             detail = f"{opening.format} cannot hold a format switch to {block.header.version}"
             raise self.fault(detail)
-        if is_roster_change(block):
+        if is_signed and is_roster_change(block):
             self._change_hashes.append((block.index, block.hash))
         self._last = block
+        self._signed = None if is_signed else self._signed or copy(self.tally)
         self.tally.add(self._auditor.step_of(block))
-        if is_signed:
-            self._signed = copy(self.tally)
 
     def _mismatch(self, line: bytes, derived: bytes) -> ExportFaultError:
         return self.fault(json_difference(line, derived) or "the line is not in canonical form")
