@@ -7,6 +7,7 @@ import re
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import cache
+from itertools import product
 
 import pytest
 from msgspec import structs
@@ -221,7 +222,7 @@ def encode(document):
     return encode_exact(document) + b"\n"
 
 
-def edits_of(document, additions):
+def edits_of(document):
     """Yield a description and the JSON line for each way to add, remove or change one field."""
     for path, changed in field_edits(document):
         yield ("change", path), encode(changed)
@@ -235,8 +236,12 @@ def edits_of(document, additions):
         if isinstance(value, dict):
             for name in value:
                 yield ("remove", path, name), line({n: v for n, v in value.items() if n != name})
-            for name in additions.keys() - value.keys():
-                yield ("add", path, name), line(value | {name: additions[name]})
+            # A verifier that compares bytes accepts a record's optional field in only one place.
+            items = list(value.items())
+            places = range(len(items) + 1) if "payload" in value else [len(items)]
+            for name, place in product(ADDITIONS.keys() - value.keys(), places):
+                added = dict([*items[:place], (name, ADDITIONS[name]), *items[place:]])
+                yield ("add", path, f"{name} at {place}"), line(added)
     name, value = next(iter(document.items()))
     yield ("repeat", name), encode({name: value})[:-2] + b"," + encode(document)[1:]
 
@@ -259,7 +264,7 @@ def distinct_edits(documents, one_in, seen):
         if seen.issuperset(fields := {(outline, generic(path)) for path, _ in fields_of(document)}):
             continue
         seen |= fields
-        for edit, line in edits_of(document, ADDITIONS):
+        for edit, line in edits_of(document):
             kind = outline, *map(generic, edit)
             if kind not in seen and (edit[:2] == ("add", "0") or hash(kind) % one_in == 0):
                 yield number, edit, line
