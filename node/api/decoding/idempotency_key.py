@@ -44,11 +44,21 @@ CLAIM_RECORD: Final = ("idempotency-keys", "claim")
 _PLACE: Final = "header.idempotency-key"
 _QUOTED: Final = re.compile(r'"((?:[ !#-\[\]-~]|\\["\\])*+)"')
 _BARE: Final = re.compile(r"[!#-+\--:<-~]++")
+_USUAL_FIELD: Final = re.compile(rb"\r\n(?i:idempotency-key): ([!-~]++)(?=\r\n[^ \t])")
 _ID: Final = slice(3, 3 + TRANSACTION_ID_BYTES)
 
 
 class _Claim(msgspec.Struct):
     id: UUID
+
+
+def split_keys(head: bytes) -> tuple[bytes, list[bytes]]:
+    """Return a request's head without the keys in their usual spelling, and these keys.
+
+    A key differs in every request, so a head that includes the key could not be cached.
+    """
+    parts = _USUAL_FIELD.split(head)
+    return b"".join(parts[::2]), parts[1::2]
 
 
 def read_key(headers: Iterable[tuple[bytes, bytes]]) -> str | None:
