@@ -52,7 +52,11 @@ class Served(httpx.Client):
         last_block = self.get(latest).json()
         changed = []
         for write in writes:
-            response = self.request(write["method"], write["path"], json=upgraded(write["body"]))
+            body, headers = upgraded(write["body"]), {}
+            if write["path"].endswith("/transfers") and "key" in body:  # removed in 0.14.0
+                headers["Idempotency-Key"] = body["key"]
+                body = {name: value for name, value in body.items() if name != "key"}
+            response = self.request(write["method"], write["path"], json=body, headers=headers)
             place = f"{write['method']} {write['path']}"
             changed += differences(write, write | requests.outcome(response), place)
         assert not changed, "\n".join(changed)

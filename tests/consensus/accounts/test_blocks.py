@@ -103,7 +103,7 @@ def test_every_part_has_its_own_salt(books):
 
 @pytest.mark.parametrize("amount", ["19.90", "+019.900", Decimal("19.9"), Decimal("199E-1")])
 def test_equal_amounts_have_equal_bytes(amount):
-    assert pay(amount=amount, key="k") == pay(amount="19.9", key="k")
+    assert pay(amount=amount, operation_id="k") == pay(amount="19.9", operation_id="k")
 
 
 @pytest.mark.parametrize(
@@ -126,7 +126,7 @@ def test_equal_amounts_have_equal_bytes(amount):
         (lambda: pay(memo="a\0"), "memo: must not contain a NUL"),
         (lambda: pay(metadata={"a": {1}}), "metadata.a"),
         (lambda: pay(if_version={"ada": 0}), "if_version"),
-        (lambda: pay(key="k", operation_id=UUID(int=1)), "id: is not the id derived"),
+        (lambda: pay(key="k", operation_id=UUID(int=1)), "key: is no longer accepted"),
         (lambda: post(("a", "-1", "EUR")), "must have 2 to 500"),
         (lambda: post(("a", "-1", "EUR"), ("b", "1.1", "EUR")), "sum to 0.1 EUR"),
         (lambda: post(("a", "-10", "EUR"), ("b", "10", "USD")), "sum to -10 EUR"),

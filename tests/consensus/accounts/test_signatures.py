@@ -21,11 +21,11 @@ from bitnexus.node.protocol.input.operations import (
     open_operation,
     postings_of,
     simple_postings,
-    transfer_operation,
     update_operation,
 )
 from tests.consensus.accounts.memory_books import MemoryBooks
 from tests.consensus.accounts.signers import key_of, signed
+from tests.support.former_ids import transfer_operation
 
 CLUSTER = bytes(32)
 FIELDS = {"transaction_id": bytes(16), "user_id": "ada", "kind": "note", "payload": {"n": 1}}
