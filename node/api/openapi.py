@@ -52,6 +52,7 @@ _KNOWN_VALUES: Final[dict[str, Mapping[str, Sequence[str]]]] = {
     "Account": _FROZEN,
     "ChangedAccount": _FROZEN | {"kind": ("open", "update")},
     "Entry": {"kind": get_args(EntryKind)},
+    "GroupCause": _REASON,
     "GroupMember": _OPERATION,
     "OperationResult": _OPERATION
     | {"status": ("posted", "held", "voided", "accepted", "declined", "failed")},

@@ -18,8 +18,14 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from bitnexus.consensus.accounts.operations import Capture, FollowUp, TransferTerms, Update
-from bitnexus.consensus.accounts.results import Decision, count_plain
+from bitnexus.consensus.accounts.results import (
+    Decision,
+    DeclineReason,
+    count_plain,
+    decode_decision,
+)
 from bitnexus.consensus.block import Block
+from bitnexus.consensus.decisions import decode_stored
 from bitnexus.node.books.account_views import Original, Recorded, is_hold
 from bitnexus.node.books.all_follow_ups import AllFollowUps
 from bitnexus.node.books.decision_reads import (
@@ -107,11 +113,18 @@ async def in_sets[Key, Row: Recorded | None](
 
 
 async def in_blocks(blocks: Iterable[Block]) -> AsyncGenerator[tuple[Place, Recorded]]:
-    """Yield the decisions of applied blocks."""
+    """Yield the decisions of applied blocks, with the cause of each declined group."""
     for block in blocks:
+        causes: dict[int, Decision | None] = {}
         for position in decided_positions(block):
             await charge(len(block.transactions[position]))
-            yield Place(block.index, position), Recorded.at(block, position)
+            recorded = Recorded.at(block, position)
+            slot = recorded.decision.operation.terms.options.group
+            if slot is not None and recorded.decision.reason is DeclineReason.GROUP_DECLINED:
+                if (first := position - slot.position) not in causes:
+                    causes[first] = _group_cause(block.transactions[first : first + slot.size])
+                recorded = replace(recorded, group_cause=causes[first])
+            yield Place(block.index, position), recorded
 
 
 def decided_positions(block: Block) -> range:
@@ -339,6 +352,11 @@ class DecisionSet:
 def changeable_id(decision: Decision) -> bytes | None:
     """Return a decision's id if the ledger can accept follow-ups of it."""
     return decision.operation.id if decision.is_reversible or is_hold(decision) else None
+
+
+def _group_cause(members: Sequence[bytes]) -> Decision | None:
+    causes = (raw for raw in members if decode_stored(raw).verdict != DeclineReason.GROUP_DECLINED)
+    return next(map(decode_decision, causes), None)
 
 
 def _source_id(decision: Decision) -> bytes | None:

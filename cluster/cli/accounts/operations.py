@@ -16,7 +16,14 @@ from bitnexus.cluster.bookkeeping.imports.lookups import for_each
 from bitnexus.cluster.cli.accounts.far_dates import question_dates
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.write_options import WriteOptions
-from bitnexus.cluster.errors import CommandError, ExitCode, command_error, with_available
+from bitnexus.cluster.errors import (
+    CommandError,
+    ExitCode,
+    error_text,
+    exit_code_of,
+    with_available,
+    worst_exit_code,
+)
 from bitnexus.cluster.files import reading
 from bitnexus.cluster.output import counted, print_line, print_note, print_table, warn, write_json
 from bitnexus.consensus.accounts.operations import Movement, decode_operation
@@ -127,7 +134,7 @@ def print_results(
     *,
     is_dry_run: bool = False,
 ) -> None:
-    """Print each operation's result. Raises CommandError for the first failure or decline."""
+    """Print each operation's result. Raises CommandError for any failure or decline."""
     if nodes.as_json:
         shown = [
             {"status": "failed", "detail": str(one)} if isinstance(one, Exception) else one
@@ -145,12 +152,19 @@ def print_results(
         print_table(headers, rows)
         if is_dry_run:
             print_line("This was a dry run. Nothing was recorded.")
-    for one in results:
-        if isinstance(one, Exception):
-            raise command_error(one)
+    if failures := [one for one in results if isinstance(one, Exception)]:
+        raise batch_error(failures, len(results))
     if declined := sum(getattr(one, "reason", None) is not None for one in results):
         detail = f"declined: {declined} of {counted(len(results), 'operation')}"
         raise CommandError(f"{detail} in a dry run" if is_dry_run else detail, ExitCode.DECLINED)
+
+
+def batch_error(failures: Sequence[Exception], count: int) -> CommandError:
+    """Return the error of a list of `count` operations, which describes its worst failure."""
+    by_code = {exit_code_of(failure): failure for failure in reversed(failures)}
+    code = worst_exit_code(by_code)
+    text = error_text(by_code.get(code, failures[0]))
+    return CommandError(f"{len(failures)} of {counted(count, 'operation')} failed: {text}", code)
 
 
 def _row(result: AnyResult | LedgerClientError) -> tuple[str, str, str, str]:

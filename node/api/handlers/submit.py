@@ -143,7 +143,7 @@ def _single_reply(outcome: Outcome) -> Reply:
 
 
 def _batch_reply(outcomes: Sequence[Outcome]) -> Reply:
-    """Build a batch's response. A success is 207 if a record is declined, or else 201 or 202."""
+    """Build a batch's response. Declines get 207, or 409 if every record is declined."""
     if _are_receipts(outcomes):
         return Reply(_CREATED, receipts_body(outcomes))
     entries = [_outcome_shape(outcome) for outcome in outcomes]
@@ -152,6 +152,8 @@ def _batch_reply(outcomes: Sequence[Outcome]) -> Reply:
     is_pending = any(isinstance(outcome, Accepted) for outcome in outcomes)
     status = _MULTI_STATUS if problems else _ACCEPTED if is_pending else _CREATED
     problem = batch_problem(failures, len(entries), is_dry_run=False)
+    if problem is None and len(problems) == len(entries):
+        problem = problems[0]
     return list_reply(status, encode_json(BatchAnswer(receipts=entries)), problem)
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from msgspec import UNSET, UnsetType
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from bitnexus.consensus.accounts.operations import FollowUp, LockPeriod
 from bitnexus.consensus.accounts.results import count_plain, decisions_in
@@ -85,6 +85,8 @@ class EncodedDecision(NamedTuple):
     field: str
     data: bytes
     recorded: Recorded
+    cause_parties: list[str]
+    """The parties of the member that has caused `group_declined`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,7 +165,10 @@ class TransactionFilter:
 
 
 def _scoped(decision: EncodedDecision, scope: Users) -> bytes:
-    return _encode_item(decision_item(decision.recorded, scope).value, decision.recorded)
+    recorded = decision.recorded
+    if recorded.group_cause and not any(name in scope for name in decision.cause_parties):
+        recorded = replace(recorded, group_cause=None)
+    return _encode_item(decision_item(recorded, scope).value, recorded)
 
 
 def _encode_item(value: object, recorded: Recorded) -> bytes:
@@ -252,7 +257,9 @@ async def encode_decisions(
                 kind_shown(recorded.decision),
             )
             text = data or _encode_item(value, recorded)
-            decisions.append(EncodedDecision(parties, kind, field, text, recorded))
+            cause = recorded.group_cause
+            cause_parties = [] if cause is None else await books.transfers.parties(cause, related)
+            decisions.append(EncodedDecision(parties, kind, field, text, recorded, cause_parties))
     return decisions
 
 

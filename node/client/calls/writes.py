@@ -39,7 +39,7 @@ from bitnexus.node.protocol.input.operation_lists import Draft
 from bitnexus.node.protocol.input.signing import KeyedSigners, listed_signatures, sign_all
 from bitnexus.node.protocol.input.uuid7 import uuid_texts
 from bitnexus.node.protocol.operation_results import DeclinedTransfer, OperationResult
-from bitnexus.node.protocol.shapes import NewTransaction, Receipt
+from bitnexus.node.protocol.shapes import NewTransaction, Problem, Receipt
 
 _TRANSFER: Final = msgspec.json.Decoder(Transfer)
 _SHARED_SHAPES: Final = (Transfer, Account)
@@ -55,7 +55,9 @@ class Write(msgspec.Struct, gc=False):
 
 
 class _Results(msgspec.Struct):
-    results: list[msgspec.Raw]
+    results: list[msgspec.Raw] = []
+    receipts: list[Problem] = []
+    """The problems of a batch of transfers that has failed at a node of release 0.13."""
 
 
 class _Transfers(msgspec.Struct):
@@ -290,9 +292,9 @@ def _post(route: str, body: dict[str, Any], ids: Sequence[str]) -> Request:
 
 def _results_in(response: Response, read: Callable[[Any], object]) -> list[Any]:
     """Decode the `results` of a response. `read` converts the JSON of one. Raises ProtocolError."""
-    results = decode_body(response, _Results).results
+    listed = decode_body(response, _Results)
     try:
-        return list(map(read, results))
+        return listed.receipts or list(map(read, listed.results))
     except (ValueError, *DECODE_ERRORS) as error:
         raise errors.ProtocolError(
             f"{response.host} returned an invalid result: {error}"

@@ -30,6 +30,7 @@ from bitnexus.node.client.transport.connector import (
     MAX_IN_FLIGHT,
     NEXT_ADDRESS_S,
     acknowledged_bytes,
+    is_from_signal_handler,
 )
 from bitnexus.node.client.transport.http11 import READ_BYTES
 
@@ -102,7 +103,7 @@ class _SocketStream:
         except self._retried:
             pass
         except OSError as error:
-            if error.errno is None:  # a signal handler has raised it
+            if is_from_signal_handler(error):
                 raise
             self._unsent = b""  # `read` returns an early response, or the failure
 
@@ -119,7 +120,7 @@ class _SocketStream:
                 except self._retried:
                     pass
                 except OSError as error:
-                    if error.errno is None:  # a signal handler has raised it
+                    if is_from_signal_handler(error):
                         raise
                     raise ReadError(str(error)) from error
 
@@ -239,7 +240,7 @@ async def _first_connection(addresses: list[Any]) -> socket.socket:
                         connecting.pop(own.fileno()).close()
                         continue
                 except OSError as error:  # such as a disabled family
-                    if error.errno is None or not untried:
+                    if is_from_signal_handler(error) or not untried:
                         raise
                     continue
             until = monotonic() + NEXT_ADDRESS_S if untried else inf

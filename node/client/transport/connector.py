@@ -33,6 +33,8 @@ _BYTES_ACKED: Final = slice(120, 128)
 """The position of `tcpi_bytes_acked` in Linux's `struct tcp_info`."""
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 """OpenSSL's error codes for a server that responds in plain HTTP instead of TLS."""
+_SOCKET_PACKAGES: Final = sys.stdlib_module_names | {"bitnexus", "eventlet", "gevent", "uvloop"}
+"""The packages through which the error of a socket can pass."""
 
 
 class Driver(Protocol):
@@ -127,7 +129,7 @@ class Connector:
         try:
             return await self._driver.connect(addresses, origin.host, tls)
         except OSError as error:
-            if self._driver.is_blocking and error.errno is None:  # a signal handler has raised it
+            if self._driver.is_blocking and is_from_signal_handler(error):
                 raise
             if self._tls is not None and isinstance(error, ssl.SSLCertVerificationError):
                 self._tls.reload()
@@ -157,9 +159,24 @@ def acknowledged_bytes(own: Any) -> int:  # noqa: ANN401 - each event loop has i
             info = own.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_ACKED.stop)
             return int.from_bytes(info[_BYTES_ACKED], sys.byteorder)
     except OSError as error:
-        if error.errno is None:  # a signal handler has raised it
+        if is_from_signal_handler(error):
             raise
     return 0
+
+
+def is_from_signal_handler(error: OSError) -> bool:
+    """Return True if an error around a socket call was not raised by that call.
+
+    A handler can raise any type with any errno, but its frame is then in the traceback.
+    """
+    if type(error).__module__ == "ssl":  # a library such as truststore can wrap the handshake
+        return False
+    entry = error.__traceback__
+    while entry is not None:
+        if entry.tb_frame.f_globals.get("__name__", "").partition(".")[0] not in _SOCKET_PACKAGES:
+            return True
+        entry = entry.tb_next
+    return False
 
 
 def unpatched(module: ModuleType, name: str) -> Any:  # noqa: ANN401 - any attribute

@@ -25,16 +25,17 @@ from tests.cluster.client_faults.proxy import FAULTS, Proxy
 
 ROOT = Path(__file__).resolve().parents[3]
 PYTHON_DRIVER = (sys.executable, "-m", "tests.cluster.client_faults.python_driver")
-OPERATIONS = ("transfer", "transfer", "batch", "batch", "group", "account", "get_transfer")
+WRITES = ("transfer", "batch", "transfers", "records", "group", "groups")
+OPERATIONS = (*WRITES, "transfer", "batch", "account", "get_transfer")
 PROFILES = (
     ("status",),
     ("swap", "duplicate"),
     ("drop_response", "narrow_token"),
-    ("fail_items", "narrow_token"),
+    ("fail_items", "narrow_token", "hurry"),
     FAULTS,
 )
 """The faults of a seed's rounds. Few kinds at a high rate find more than all kinds at once."""
-PROGRESS = (progress.hanging_node, progress.slow_follower, progress.burst)
+PROGRESS = (progress.hanging_node, progress.slow_follower, progress.burst, progress.absent_majority)
 OUTCOMES = frozenset({"posted", "declined", "conflict", "rejected", "unknown", "found"})
 """A seed with all profiles continues until its faulty rounds have had each of these outcomes."""
 MAX_PASSES = 6
@@ -121,7 +122,7 @@ class Run:
         self.nodes, self._driver, self._modes = nodes, driver, modes
         self._chain, self._calls, self._trace = Chain(), [], deque(maxlen=60)
         self._violation = asyncio.get_running_loop().create_future()
-        self.random, self._sent = Random(0), []
+        self.random, self._sent, self._records = Random(0), [], []
         self._slowdown = 1
         """The factor for the timeouts of faulty rounds."""
         self.outcomes = Counter()
@@ -135,7 +136,7 @@ class Run:
     async def try_seed(self, seed, profiles, *, kills):
         """Run a round for each profile, one with forgotten connections and one with a kill."""
         self.random, self.proxy.random = Random(seed), Random(f"proxy {seed}")
-        self._calls, self._sent = [], []
+        self._calls, self._sent, self._records = [], [], []
         faulty = [
             (self._faulty_round, self._modes[(seed + number) % len(self._modes)], faults)
             for number, faults in enumerate(profiles)
@@ -164,11 +165,13 @@ class Run:
         """Run the rounds of `progress.py` that `kinds` lists."""
         modes, choose = self._modes, self.random.choice
         aborting = [mode for mode in modes if mode in self._driver.aborting_modes]
+        writes = [one for one in WRITES if one in self._driver.operations]
         for play, mode, variant in (
             (progress.hanging_node, choose(modes), "timeout"),
             *((progress.hanging_node, mode, "abort") for mode in aborting),
             (progress.slow_follower, choose(modes), progress.write),
             (progress.burst, self._driver.burst_mode, 1.5),
+            (progress.absent_majority, self._driver.burst_mode, writes),
         ):
             if play in kinds:
                 await self._play(seed, MethodType(play, self), mode, variant)
@@ -268,10 +271,13 @@ class Run:
             return {"op": operation, "account": random.choice([*ACCOUNTS, "shop:a-missing"])}
         if operation == "get_transfer":
             return {"op": operation, "id": random.choice([*self._sent[-30:], "shop:a0:missing"])}
-        transfers = [self.draw_transfer() for _ in range(random.randint(2, 5))]
-        if operation == "transfer":
-            del transfers[1:]
-        if random.random() < 0.1 and len(self._sent) > 20:  # a conflict
+        transfers = self.draw_transfers(operation)
+        if operation == "records":
+            self._records += transfers
+            if random.random() < 0.2 and len(self._records) > 20:  # a conflict
+                earlier = random.choice(self._records[:-10])
+                transfers[0] = transfers[0] | {"id": earlier["id"], "from": earlier["from"]}
+        elif random.random() < 0.15 and len(self._sent) > 20:  # a conflict
             transfers[0]["id"] = random.choice(self._sent[:-10])
         elif random.random() < 0.3 and operation == "transfer":
             transfers[0]["id"] = None
@@ -280,6 +286,10 @@ class Run:
             "transfers": transfers,
             "timeout_s": random.choice([0.3, 1.5, 1.5]) * self._slowdown,
         }
+
+    def draw_transfers(self, operation):
+        sizes = {"transfer": [1], "groups": [2, 4, 6]}.get(operation, [2, 3, 4, 5])
+        return [self.draw_transfer() for _ in range(self.random.choice(sizes))]
 
     def draw_transfer(self):
         source, target = self.random.sample(ACCOUNTS, 2)

@@ -1,7 +1,9 @@
 """Three real nodes with TLS and tokens, and a direct client that reads their chain."""
 
 import asyncio
-from contextlib import AsyncExitStack, asynccontextmanager
+import os
+import signal
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from itertools import count
 
 from bitnexus import LedgerClient
@@ -22,12 +24,10 @@ class Nodes:
 
     def __init__(self, base):
         self.ca_file, self.key_pair = write_certificates(base, "127.0.0.1")
-        access, paying = base / "access.toml", frozenset({Right.READ, Right.PAY})
+        access, paying = base / "access.toml", frozenset({Right.READ, Right.PAY, Right.RECORD})
         self.token = add_client(access, "shop", paying, ["shop:*"])
         self.narrow_token = add_client(access, "narrow", paying, ["shop:a*"])
-        operator = add_client(
-            access, "operator", paying | {Right.MANAGE, Right.RECORD}, all_accounts=True
-        )
+        operator = add_client(access, "operator", paying | {Right.MANAGE}, all_accounts=True)
         self.operator_token = operator
         directory = open_directory(base / "data", Shape(nodes=3, http_port=FREE_PORT))
         settings = {"access_file": str(access), "tls_certificate": str(self.key_pair)}
@@ -58,6 +58,18 @@ class Nodes:
         await self.ledger.accounts_page(limit=1)
         await process.start()
         await self.wait_for_all()
+
+    @contextmanager
+    def frozen_except(self, port):
+        pairs = zip(self.ports, self.processes.values(), strict=True)
+        pids = [process.pid for own, process in pairs if own != port]
+        try:
+            for pid in pids:
+                os.kill(pid, signal.SIGSTOP)
+            yield
+        finally:
+            for pid in pids:
+                os.kill(pid, signal.SIGCONT)
 
     async def wait_for_all(self):
         for port in self.ports:

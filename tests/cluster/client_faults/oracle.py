@@ -3,10 +3,13 @@
 from collections import defaultdict
 from dataclasses import dataclass
 from decimal import Decimal
+from types import SimpleNamespace
 
 from bitnexus import id_to_uuid
+from bitnexus.node.protocol.input.uuid7 import choose_id
 
 RECORDED = {"posted", "declined"}
+GROUPS = {"group", "groups"}
 NOT_RECORDED = {"rejected", "unavailable", "not_found", "conflict"}
 
 
@@ -57,6 +60,10 @@ class Chain:
         self._next_index = block.index + 1
         for account in block.accounts:
             self.balances[account.account] = [(Decimal(0), block.index)]
+        for record in (one for one in block.transactions if one.kind == "note"):
+            posted = SimpleNamespace(id=record.id, index=block.index, status="posted")
+            self.by_id[record.id] = posted
+            self.by_reference[record.payload].append(posted)
         for transfer in block.transfers:
             self.by_id[transfer.id] = transfer
             self.by_reference[transfer.reference].append(transfer)
@@ -89,16 +96,22 @@ def write_fault(chain, call, transfer, result):
         return "the chain has the transfer twice"
     if outcome in RECORDED:
         is_true = recorded and recorded[0].status == outcome
-        if "error" not in call.reply or call.request["op"] != "group":
+        if outcome == "posted" or call.request["op"] not in GROUPS:
             is_true = is_true and recorded[0].id == result.get("id")
         return None if is_true else f"the chain has no such {outcome} transfer"
     if outcome in NOT_RECORDED and recorded:
         return f"a recorded transfer was reported as {outcome}"
     if outcome == "conflict":
-        members = call.request["transfers"] if call.request["op"] == "group" else [transfer]
-        is_used = any(one["id"] and str(id_to_uuid(one["id"])) in chain.by_id for one in members)
+        members = call.request["transfers"] if call.request["op"] in GROUPS else [transfer]
+        is_used = any(one["id"] and uuid_of(one, call) in chain.by_id for one in members)
         return None if is_used else "an unused id was reported as a conflict"
     return None if outcome in {*NOT_RECORDED, "unknown"} else f"a write ended with {outcome}"
+
+
+def uuid_of(transfer, call):
+    if call.request["op"] == "records":
+        return str(choose_id(None, user_id=transfer["from"], key=transfer["id"]))
+    return str(id_to_uuid(transfer["id"]))
 
 
 def read_fault(chain, request, result, earlier):

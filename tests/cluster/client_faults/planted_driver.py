@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 from bitnexus import RejectedError
 from bitnexus.node.client import blocking
+from bitnexus.node.client.calls import writes
 from bitnexus.node.client.policy import failover, messages, outcomes
 from bitnexus.node.client.transport import asyncio_driver, blocking_driver, http11, http_transport
 from bitnexus.node.protocol.input import uuid7
@@ -54,6 +55,17 @@ def a_rejection_in_a_batch_is_always_definite():
         return write_error(fresh if isinstance(error, RejectedError) else call, identifier, error)
 
     outcomes.write_error = ignore_earlier_attempts
+
+
+def the_error_of_a_batch_describes_every_item():
+    outcomes._lists_outcomes = lambda _: False
+    outcomes._NOT_RECORDED |= {"partial-batch"}
+
+
+def a_failed_batch_is_unreadable():
+    writes._transfers_in = lambda response: (
+        outcomes.decode_body(response, writes._Transfers).results
+    )
 
 
 def responses_are_not_checked():

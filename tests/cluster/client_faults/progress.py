@@ -91,6 +91,26 @@ async def burst(run, mode, attempt_timeout_s):
     return None
 
 
+async def absent_majority(run, mode, operations):
+    """The client's only node responds with 503 to each kind of write, until the others return."""
+    await run.connect(mode, 1, timeout_s=PATIENCE_S, attempt_timeout_s=0.5)
+    await run.call(read(run), PATIENCE_S)
+    requests = [write(run) | {"op": op, "transfers": run.draw_transfers(op)} for op in operations]
+    references = [b'"%b"' % one["transfers"][0]["reference"].encode() for one in requests]
+
+    def were_all_repeated():
+        bodies = run.proxy.unavailable
+        return all(sum(reference in body for body in bodies) > 1 for reference in references)
+
+    with run.nodes.frozen_except(run.proxy.arrivals[-1].port):
+        calls = [asyncio.create_task(run.call(request, PATIENCE_S)) for request in requests]
+        while not (were_all_repeated() or any(call.done() for call in calls)):
+            await asyncio.wait(calls, timeout=0.1, return_when=asyncio.FIRST_COMPLETED)
+    for call in await asyncio.gather(*calls):
+        require_served(call)
+    await run.nodes.wait_for_all()
+
+
 def read(run):
     return {"op": "account", "account": run.random.choice(ACCOUNTS), "lane": 0, "is_calm": True}
 

@@ -20,7 +20,7 @@ from tests.stream_server import stream_server
 
 FAULTS = (
     *("drop_request", "drop_response", "silence", "delay", "truncate", "duplicate"),
-    *("status", "swap", "narrow_token", "fail_items"),
+    *("status", "swap", "narrow_token", "fail_items", "hurry"),
 )
 NOT_PROCESSED = (400, 401, 405, 407, 411, 413, 414, 415, 421, 426, 431)
 COMMON_STATUSES = (200, 201, 204, 302, 307, 403, 404, 409, 422, 429, 502, 504, 520, 524)
@@ -72,6 +72,8 @@ class Proxy:
         """For a node's port, a part of the paths to which the node never responds."""
         self.delays = {}
         """For a node's port, a function from the node's response time to an additional delay."""
+        self.unavailable = []
+        """The bodies of the requests to which a node has responded with 503."""
         self.arrivals, self.accepted, self.slowest_s = [], 0, 0
         self._nodes, self._report, self._trace = nodes, report, trace
         self._checks_connections = checks_connections
@@ -146,6 +148,9 @@ class Proxy:
         if fault == "narrow_token" and request.body:
             tokens = self._nodes.token.encode(), self._nodes.narrow_token.encode()
             request = Message(request.head.replace(*tokens), request.body)
+        if fault == "hurry":
+            head = re.sub(rb"timeout_ms=\d+", b"timeout_ms=1", request.head)
+            request = Message(head, request.body)
         began = monotonic()
         response = await self._forward(connection, request)
         if port in self.delays:
@@ -181,9 +186,13 @@ class Proxy:
         reader, writer = connection.upstream
         writer.write(bytes(request))
         response = await read_message(reader)
+        if response.line.split()[1] == "503":
+            self.unavailable.append(request.body)
         if vars(connection.reader)["_buffer"]:  # StreamReader has no public way to peek
             self._report(f"the client sent more bytes before the response to {request.line}")
-        is_named = response.line.split()[1] < "300" or b"problem:declined" in response.body
+        is_named = response.line.split()[1] < "300" or re.search(
+            rb'problem:declined|"results"', response.body
+        )
         if is_named and b'"accounts":[]' not in response.body and (about := subjects(request)):
             self._responses.append((about, response))
         return response
@@ -213,8 +222,8 @@ class Proxy:
         return self.random.choice([other, without_id])
 
     def _with_failed_items(self, request, response):
-        """Report some outcomes of a batch as unknown, which is always true."""
-        if re.search(rb'"atomic":\s*true|"groups"', request.body):
+        """Report some outcomes as unknown, which is always true. Release 0.13 kept the status."""
+        if re.search(rb'"atomic":\s*(true|\[)|"groups"', request.body):
             return response
         document = json.loads(response.body)
         document["results"] = [

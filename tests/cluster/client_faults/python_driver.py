@@ -2,17 +2,19 @@
 
 import asyncio
 import ctypes
+import errno
 import json
 import os
 import signal
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
+from itertools import batched
 from random import Random
 
 import bitnexus
-from bitnexus import BatchError, DeclinedError, Ledger, LedgerClient, NewTransfer
+from bitnexus import BatchError, DeclinedError, Ledger, LedgerClient, NewTransaction, NewTransfer
 from bitnexus.node.protocol.input.uuid7 import uuid7
 
 OUTCOMES = {
@@ -39,11 +41,18 @@ def start(ledger, request):
     )
     if request["op"] == "transfer":
         return ledger.transfer(**transfers[0], **options)
-    if request["op"] == "batch" and request["n"] % 2:
+    if request["op"] == "transfers":
         return ledger.transfers([NewTransfer(**one) for one in transfers], **options)
+    if request["op"] == "records":
+        return ledger.record_transactions(list(map(record_of, transfers)), **options)
     operations = (ledger.atomic if request["op"] == "group" else ledger.batch)(**options)
     submit = submit_async if isinstance(ledger, LedgerClient) else submit_blocking
-    return submit(operations, transfers)
+    return submit(operations, transfers, has_groups=request["op"] == "groups")
+
+
+def record_of(transfer):
+    user_id, key, payload = transfer["source"], transfer["id"], transfer["reference"]
+    return NewTransaction(user_id=user_id, key=key, kind="note", payload=payload)
 
 
 def fields(transfer):
@@ -51,18 +60,38 @@ def fields(transfer):
     return {names.get(name, name): value for name, value in transfer.items()}
 
 
-def submit_blocking(operations, transfers):
-    with operations:
-        for one in transfers:
-            operations.transfer(**one)
-    return operations.results
+def submit_blocking(operations, transfers, *, has_groups):
+    with suppress(BatchError), operations:
+        groups = fill(operations, transfers, has_groups)
+    return results_of(groups) or operations.results
 
 
-async def submit_async(operations, transfers):
-    async with operations:
-        for one in transfers:
-            operations.transfer(**one)
-    return operations.results
+async def submit_async(operations, transfers, *, has_groups):
+    with suppress(BatchError):
+        async with operations:
+            groups = fill(operations, transfers, has_groups)
+    return results_of(groups) or operations.results
+
+
+def fill(operations, transfers, has_groups):
+    """Add the transfers singly, or in groups of two. Return the groups."""
+    groups = []
+    for part in batched(transfers, 2, strict=False):
+        with operations.atomic() if has_groups else nullcontext(operations) as group:
+            for one in part:
+                group.transfer(**one)
+        groups.append(group)
+    return groups if has_groups else []
+
+
+def results_of(groups):
+    results = []
+    for group in groups:
+        try:
+            results += group.results
+        except bitnexus.LedgerClientError as error:
+            results += [error, error]
+    return results
 
 
 def result_of(value):
@@ -73,7 +102,7 @@ def result_of(value):
         return {"outcome": "declined", "id": value.id}
     if isinstance(value, BaseException):
         return {"outcome": next(name for kind, name in OUTCOMES.items() if isinstance(value, kind))}
-    return {"outcome": value.status, "id": value.id}
+    return {"outcome": getattr(value, "status", "posted"), "id": value.id}
 
 
 @contextmanager
@@ -92,7 +121,7 @@ def replying(request):
             reply = {"results": [result_of(error)]}
     except SIGNAL_ERRORS as error:
         reply = {
-            "error": "unknown" if error.args == ("signal",) else "crash",
+            "error": "unknown" if error.args[-1:] == ("signal",) else "crash",
             "detail": repr(error),
         }
     finally:
@@ -186,7 +215,7 @@ def interrupted(random):
     left = random.randrange(200 if name is None else 1 + (name == "recv"))
 
     def handle(*_):
-        raise error("signal")
+        raise error(*random.choice([(), (errno.ETIME,)]), "signal")
 
     def count_down(frame, event, function):
         nonlocal left

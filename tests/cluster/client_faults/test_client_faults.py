@@ -7,7 +7,7 @@ import pytest_asyncio
 
 from tests.cluster.client_faults.generator import OUTCOMES, PYTHON_DRIVER, ViolationError, search_at
 from tests.cluster.client_faults.nodes import running_nodes
-from tests.cluster.client_faults.progress import burst, hanging_node, slow_follower
+from tests.cluster.client_faults.progress import absent_majority, burst, hanging_node, slow_follower
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -48,6 +48,9 @@ async def test_the_python_client_makes_progress(nodes, seed):
             [("drop_response", "narrow_token")],
             "reported as rejected",
         ),
+        thorough(
+            "the_error_of_a_batch_describes_every_item", "threads", [()], "a recorded|without"
+        ),
         thorough("responses_are_not_checked", "tasks", [("swap",)], "after a swapped response"),
     ],
 )
@@ -63,6 +66,7 @@ async def test_a_planted_defect_is_found(nodes, defect, mode, profiles, violatio
         ("an_aborted_call_keeps_its_node", "signals", hanging_node, "only the hanging node"),
         thorough("an_aborted_call_keeps_its_node", "tasks", hanging_node, "only the hanging node"),
         thorough("the_preferred_node_is_ignored", "signals", slow_follower, "on the slow follower"),
+        thorough("a_failed_batch_is_unreadable", "tasks", absent_majority, "the nodes respond"),
         thorough("a_burst_is_sent_at_once", "tasks", burst, "a burst resent"),
     ],
 )

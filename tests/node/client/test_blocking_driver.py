@@ -1,6 +1,7 @@
 """`Ledger` runs each call in the caller's thread, also through failures, signals and forks."""
 
 import asyncio
+import errno
 import json
 import signal
 import socket
@@ -250,6 +251,26 @@ def test_the_timeout_of_a_signal_handler_reaches_the_caller(ledger, other, monke
     with pytest.raises(TimeoutError, match="alarm"):
         pay(ledger)
     assert [] == other.seen
+
+
+@pytest.mark.parametrize("call", ["connect_ex", "setsockopt", "send", "recv"])
+@pytest.mark.parametrize("code", [errno.ETIME, errno.ECONNRESET])
+def test_a_signal_handler_can_raise_an_error_with_an_errno(other, call, code):
+    def expire(*_):
+        raise TimeoutError(code, "the application's alarm")
+
+    def signal_after_the_call(_frame, event, function):
+        if event == "c_return" and function.__name__ == call:
+            signal.raise_signal(signal.SIGUSR1)
+
+    ledger, previous = Ledger(other.url), signal.signal(signal.SIGUSR1, expire)
+    sys.setprofile(signal_after_the_call)
+    try:
+        with ledger, pytest.raises(TimeoutError, match="alarm"):
+            pay(ledger)
+    finally:
+        sys.setprofile(None)
+        signal.signal(signal.SIGUSR1, previous)
 
 
 def test_a_signal_at_the_start_of_a_call_ends_its_trace(other, monkeypatch):

@@ -345,16 +345,28 @@ def test_a_conflict_fails_only_its_own_group_of_a_batch(ledger, names):
     assert [Transfer] * 2 + [ConflictError] * 2 + [Transfer] * 2 == kinds
 
 
-def test_a_group_of_a_failed_batch_has_no_empty_list_of_results(ledger, names):
+def test_each_group_of_a_failed_batch_has_its_own_outcome(ledger, names):
     _, ada, shop = names
     ledger.transfer(ada, shop, "1", "EUR", id=f"{ada}:used")
     failure = pytest.raises(BatchError, match="1 of 2 items of the batch have no result")
     with failure, ledger.batch() as batch:
-        batch.transfer(ada, shop, "2", "EUR", id=f"{ada}:used")
+        with batch.atomic() as conflicting:
+            conflicting.transfer(ada, shop, "2", "EUR", id=f"{ada}:used")
         with batch.atomic() as recorded:
             recorded.transfer(ada, shop, "3", "EUR")
-    with pytest.raises(InvalidContentError, match="`outcomes`"):
-        _ = recorded.results
+    assert ["posted"] == statuses(recorded.results)
+    with pytest.raises(ConflictError):
+        _ = conflicting.results
+    with pytest.raises(BatchError):
+        _ = batch.results
+
+
+@pytest.mark.parametrize("method", ["atomic", "batch"])
+def test_a_list_that_has_raised_another_error_has_no_results(ledger, method):
+    with pytest.raises(KeyError), getattr(ledger, method)() as operations:
+        raise KeyError
+    with pytest.raises(InvalidContentError, match="has raised an error"):
+        _ = operations.results
 
 
 def test_a_misplaced_operation_or_group_is_rejected_before_anything_is_sent(ledger, names):

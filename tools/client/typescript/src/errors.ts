@@ -79,9 +79,12 @@ export class UnknownOutcomeError extends LedgerClientError {
   }
 }
 
-/** Some operations of a batch have no result. `outcomes` has a result or an error for each operation, in order. */
+/**
+ * Some operations of a batch have no result. `outcomes` has a result or an error for each operation, in order.
+ * `items` has an entry for each item of the request. The entry of a group is the list of its results, or its error.
+ */
 export class BatchError extends LedgerClientError {
-  constructor(readonly outcomes: (OperationResult | Error)[]) {
+  constructor(readonly outcomes: (OperationResult | Error)[], readonly items: (OperationResult | OperationResult[] | Error)[] = outcomes) {
     const errors = outcomes.filter((outcome) => outcome instanceof Error);
     super(`${errors.length} of ${outcomes.length} operations have no result; first error: ${errors[0].message}`);
   }

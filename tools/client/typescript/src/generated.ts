@@ -269,6 +269,17 @@ export interface Group {
   read_index: number;
 }
 
+/** The member whose decline has declined a whole group. */
+export interface GroupCause {
+  /** The transaction's id */
+  id: string;
+  /** The position within the group, from 0 */
+  position: number;
+  reason: "account_closed" | "account_exists" | "account_frozen" | "account_not_empty" | "already_reversed" | "ceiling_exceeded" | "condition_failed" | "currency_mismatch" | "exceeds_hold" | "exceeds_transfer" | "group_declined" | "hold_expired" | "insufficient_funds" | "not_divisible" | "not_held" | "not_reversible" | "overflow" | "period_locked" | "period_not_ended" | "request_expired" | "signature_required" | "too_large" | "too_many_decimals" | "unbounded" | "unknown_account" | "unknown_transfer";
+  /** The account that caused the decline */
+  account?: string | null;
+}
+
 /** One operation of an atomic group. */
 export interface GroupMember {
   /** The transaction's id */
@@ -292,6 +303,7 @@ export interface GroupPlace {
   position: number;
   /** The number of members */
   size: number;
+  cause?: GroupCause;
 }
 
 /** One committed transaction of a user. */

@@ -124,8 +124,13 @@ export class Ledger {
       return error instanceof Error ? error : new Error(String(error)); // a signal's reason can be any value
     });
     const outcomes = ids.map((_, position) => known.get(position) ?? errorAt(position, rejections.get(position) ?? ending));
-    if (outcomes.some((outcome) => outcome instanceof Error)) throw call.identify(new BatchError(outcomes));
-    return outcomes as Result[];
+    if (!outcomes.some((outcome) => outcome instanceof Error)) return outcomes as Result[];
+    const rest = [...outcomes];
+    const byItem = items.map(({ uuids }, position) => {
+      const own = rest.splice(0, uuids.length);
+      return own.find((outcome) => outcome instanceof Error) ?? ("atomic" in list[position] ? (own as Result[]) : own[0]);
+    });
+    throw call.identify(new BatchError(outcomes, byItem));
   }
 
   /** Returns an account with its balance, now or at an earlier time. A day is a booking date. Throws NotFoundError. */

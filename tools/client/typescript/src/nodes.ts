@@ -233,8 +233,8 @@ export class Nodes {
     const delayMs = retryAfterMs(response.headers);
     if (kind === undefined || problem.status !== status) throw foreignFailure(status, delayMs ?? 0);
     if ((problem.id && uuids) || kind === "declined") expectMatch(uuids?.includes(problem.id ?? ""));
-    // A declined group lists the results of its members.
-    if (kind === "declined" && "results" in problem) return request.read({ dry_run: false, results: problem.results } as never, text, response.headers);
+    // A declined group and a batch with failed operations list every result. Release 0.13 omits `dry_run` for a group.
+    if ("results" in problem) return request.read({ dry_run: false, ...problem } as never, text, response.headers);
     const error = errorOf(problem);
     if (error instanceof Failure) error.retryAfterMs = delayMs ?? error.retryAfterMs;
     if (kind === "incarnation-mismatch" && this.#follow(String(response.headers["bitnexus-incarnations"]))) {

@@ -5,7 +5,7 @@ import * as client from "bitnexus-ledger-client";
 
 interface Command {
   n: number;
-  op: "connect" | "transfer" | "batch" | "group" | "account" | "get_transfer";
+  op: "connect" | "transfer" | "batch" | "group" | "groups" | "account" | "get_transfer";
   urls: string[];
   token: string;
   ca_file: string | null;
@@ -52,6 +52,10 @@ async function run(command: Command, signal?: AbortSignal): Promise<object[] | u
       return (await ledger.batch(operations, options)).map(outcomeOf);
     case "group":
       return (await ledger.atomic(operations, options)).map(outcomeOf);
+    case "groups": {
+      const groups = operations.flatMap((_, first) => (first % 2 ? [] : [{ atomic: operations.slice(first, first + 2) }]));
+      return (await ledger.batch(groups, options)).map(outcomeOf);
+    }
     case "account":
       return [{ ...(await ledger.account(command.account, {}, { signal })), outcome: "found" }];
     case "get_transfer":
@@ -60,13 +64,15 @@ async function run(command: Command, signal?: AbortSignal): Promise<object[] | u
 }
 
 function failed({ op, transfers }: Command, error: unknown): object {
+  if (error instanceof client.BatchError && op === "groups") return { results: error.items.flatMap((item) => (Array.isArray(item) ? item : [item, item])).map(outcomeOf) };
   if (error instanceof client.BatchError) return { results: error.outcomes.map(outcomeOf) };
   if (error instanceof client.DeclinedError && op === "transfer") return { results: [outcomeOf(error)] };
   const isUnreadable = error instanceof client.ProtocolError && transfers === undefined;
   return { error: isUnreadable ? "unknown" : outcomeOf(error).outcome, detail: String(error) };
 }
 
-console.log(JSON.stringify({ modes: { promises: 12 }, owns_connections: true, aborting_modes: ["promises"], burst_mode: "promises" }));
+const OPERATIONS = ["transfer", "transfer", "batch", "groups", "group", "account", "get_transfer"];
+console.log(JSON.stringify({ operations: OPERATIONS, modes: { promises: 12 }, owns_connections: true, aborting_modes: ["promises"], burst_mode: "promises" }));
 createInterface({ input: process.stdin })
   .on("line", async (line) => {
     const command: Command = JSON.parse(line);

@@ -88,7 +88,7 @@ defmodule BitNexusLedger do
   Sends any write of the ledger, such as an account change to `["accounts", "ada"]` or a group to
   `["operations"]`. It generates missing ids, and sends the atom `:json_null` as null.
   """
-  @spec write([name()], fields(), [option()]) :: write_result()
+  @spec write([name()], fields(), [option()]) :: write_result() | {:partial, Error.t()}
   def write(path, fields, options \\ []) do
     with {:ok, request} <- Request.write(path, fields), do: Call.run(request, options)
   end

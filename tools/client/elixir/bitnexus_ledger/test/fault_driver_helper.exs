@@ -29,20 +29,40 @@ defmodule FaultDriver do
       )
 
   def run(%{"op" => op, "transfers" => transfers, "timeout_s" => seconds}) do
-    fields = [atomic: op == "group", operations: for(one <- transfers, do: %{transfer: one})]
+    {path, fields} = request(op, transfers)
+    size = if op == "groups", do: 2, else: 1
 
-    case BitNexusLedger.write(["operations"], fields, timeout_ms: ceil(seconds * 1000)) do
-      {:ok, %{"results" => results}} -> %{results: Enum.map(results, &item/1)}
-      {_tag, error} -> %{error: error.type, detail: error.message}
+    case BitNexusLedger.write(path, fields, timeout_ms: ceil(seconds * 1000)) do
+      {:ok, body} -> %{results: Enum.map(body["results"] || body["receipts"], &item/1)}
+      {_tag, %{outcomes: nil} = error} -> %{error: error.type, detail: error.message}
+      {tag, error} -> %{results: Enum.flat_map(error.outcomes, &items(&1, tag, size))}
     end
   end
 
   def run(%{"op" => "account", "account" => name}), do: reply(BitNexusLedger.account(name))
   def run(%{"op" => "get_transfer", "id" => id}), do: reply(BitNexusLedger.get_transfer(id))
 
-  defp item(%{"problem" => %{"status" => 409}}), do: %{outcome: :conflict}
-  defp item(%{"problem" => _}), do: %{outcome: :rejected}
-  defp item(transfer), do: %{outcome: transfer["status"], id: transfer["id"]}
+  defp request("transfers", transfers), do: {["transfers", "batch"], transfers: transfers}
+
+  defp request("records", transfers) do
+    record = &%{user_id: &1["from"], key: &1["id"], kind: :note, payload: &1["reference"]}
+    {["transaction-batches"], transactions: Enum.map(transfers, record)}
+  end
+
+  defp request(op, transfers) do
+    operations = for one <- transfers, do: %{transfer: one}
+    groups = for members <- Enum.chunk_every(operations, 2), do: %{atomic: members}
+    items = if op == "groups", do: groups, else: operations
+    {["operations"], atomic: op == "group", operations: items}
+  end
+
+  # Only `:partial` allows a recorded item.
+  defp items({:ok, results}, :partial, _size), do: Enum.map(List.wrap(results), &item/1)
+
+  defp items({:error, error}, _tag, size),
+    do: List.duplicate(%{outcome: error.type, id: error.problem["id"]}, size)
+
+  defp item(result), do: %{outcome: result["status"] || :posted, id: result["id"]}
 
   defp reply({:ok, %{"balance" => _} = account}),
     do: %{results: [Map.put(account, :outcome, :found)]}

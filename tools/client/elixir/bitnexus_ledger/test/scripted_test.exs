@@ -350,9 +350,9 @@ defmodule BitNexusLedger.ScriptedTest do
     batch = [transfers: [[key: 1], [key: 2]]]
 
     for {responses, expected} <- [
-          {[forbidden], :ok},
+          {[forbidden], :partial},
           {[unknown, posted], :ok},
-          {[unknown, conflict], :ok},
+          {[unknown, conflict], :partial},
           {[unknown, forbidden], :unknown},
           {[response(200, ~s({"results": [{}]})), problem(403, "forbidden")], :unknown}
         ] do

@@ -27,8 +27,6 @@ defmodule BitNexusLedger.Call do
   # HTTP defines a request with these statuses as not processed, whichever server responds.
   @not_processed [400, 401, 405, 407, 411, 413, 414, 415, 421, 426, 431]
   @not_recorded ~w(queue-full no-space unavailable too-slow)
-  @declined "urn:bitnexus:problem:declined"
-  @settling_problems ["urn:bitnexus:problem:conflict", @declined]
   @queue_timeout "the call timed out in the client's queue. " <>
                    "Start fewer calls at once, or raise max_connections or timeout_ms"
 
@@ -36,7 +34,7 @@ defmodule BitNexusLedger.Call do
 
   @doc "Returns a request's outcome. The result of a stream is its URL and its open response."
   @spec run(Request.t(), [BitNexusLedger.option()]) ::
-          {:ok, term()} | {:error | :unknown, Error.t()}
+          {:ok, term()} | {:error | :partial | :unknown, Error.t()}
   def run(request, options) do
     config = Config.load!(with_timeout(options, request.timeout_ms))
     {last, first} = Enum.split(config.urls, preferred_index(config.urls))
@@ -88,6 +86,9 @@ defmodule BitNexusLedger.Call do
 
       {:error, error} ->
         finish(call, error)
+
+      {:partial, error} ->
+        {:partial, error}
 
       {action, effect, error} ->
         error = %{error | message: "#{url}: #{error.message}"}
@@ -157,12 +158,11 @@ defmodule BitNexusLedger.Call do
   defp classify({:error, effect, reason}, _call),
     do: {:retry, effect, error(:unavailable, "request failed (#{reason})")}
 
-  # A declined group lists the results of its members.
-  defp classify({:ok, %{body: %{"type" => @declined, "results" => results} = body}}, call),
-    do: classify_items(results, call) || classify_problem("declined", 409, body)
-
-  defp classify({:ok, %{body: %{"type" => "urn:bitnexus:problem:" <> type}} = response}, _call),
-    do: classify_problem(type, response.status, response.body)
+  # The problem of a declined group, or of a batch with failed items, lists every item.
+  defp classify({:ok, %{body: %{"type" => "urn:bitnexus:problem:" <> type}} = response}, call) do
+    classify_items(Request.items(call.request, response.body), call) ||
+      classify_problem(type, response.status, response.body)
+  end
 
   defp classify({:ok, %{status: status, body: body} = response}, call)
        when status in [200, 201, 207] and body != nil,
@@ -194,21 +194,59 @@ defmodule BitNexusLedger.Call do
     end
   end
 
-  # A batch or a group gets a success status even if its operations have none.
+  # Release 0.13 sends a success status even if items have failed, so only the items count.
   defp classify_items(items, call) do
-    problems = for item <- items, problem = item["problem"] || item, problem["type"], do: problem
-    temporary = Enum.find(problems, &is_temporary(&1["status"]))
-    rejection = Enum.find(problems, &(&1["type"] not in @settling_problems))
-    decline = Enum.find(items, &(&1["status"] == "declined" and &1["reason"] != "group_declined"))
+    failures = for item <- items, failure = classify_failure(item), do: failure
     group? = call.request.body["atomic"] == true and call.request.body["dry_run"] != true
-    error = &%Error{type: &1, message: &2["detail"], problem: &2}
 
     cond do
-      temporary -> {:retry, :maybe_recorded, error.(:unavailable, temporary)}
-      rejection && call.uncertain? -> {:error, error.(:rejected, rejection)}
-      decline && group? -> {:error, error.(:declined, decline)}
+      failures != [] -> classify_batch(Enum.max_by(failures, &uncertainty/1), items, call)
+      group? -> decline(items)
       true -> nil
     end
+  end
+
+  defp classify_failure(item) do
+    case item["problem"] || item do
+      %{"type" => "urn:bitnexus:problem:" <> type} = problem when type != "declined" ->
+        classify_problem(type, problem["status"], problem)
+
+      _result_or_decline ->
+        nil
+    end
+  end
+
+  # The error of a batch must promise no more than the error of any item.
+  defp uncertainty({_action, :maybe_recorded, _error}), do: 3
+  defp uncertainty({_action, :not_recorded, _error}), do: 2
+  defp uncertainty({:error, error}), do: if(error.type == :conflict, do: 0, else: 1)
+
+  defp classify_batch(cause, items, call) do
+    recorded = Enum.count(items, &is_nil(classify_failure(&1)))
+    partial? = recorded > 0 and call.request.body["dry_run"] != true
+
+    case cause do
+      {action, effect, error} ->
+        {action, if(partial?, do: :maybe_recorded, else: effect), error}
+
+      {:error, error} ->
+        error = %{error | outcomes: Enum.map(Request.by_item(call.request, items), &outcome/1)}
+        message = "only #{recorded} of #{length(items)} operations are recorded: #{error.message}"
+
+        if partial? and (error.type == :conflict or not call.uncertain?),
+          do: {:partial, %{error | type: :partial, message: message}},
+          else: {:error, error}
+    end
+  end
+
+  defp outcome(item) do
+    results = List.wrap(item)
+    Enum.find_value(results, &classify_failure/1) || decline(results) || {:ok, item}
+  end
+
+  defp decline(results) do
+    cause = Enum.find(results, &(&1["reason"] not in [nil, "group_declined"]))
+    cause && {:error, %Error{type: :declined, message: cause["detail"], problem: cause}}
   end
 
   defp error(type, message), do: %Error{type: type, message: message}

@@ -99,24 +99,21 @@ defmodule BitNexusLedger.Request do
 
   @doc "Returns false if a result, a decline or a conflict is not about this request."
   @spec own_response?(t(), Response.t()) :: boolean()
-  def own_response?(request, %{body: %{"type" => "urn:bitnexus:problem:declined"} = problem}) do
-    declines = problem["results"] || problem["receipts"]
+  def own_response?(request, %{body: %{"type" => _} = problem})
+      when is_map_key(problem, "results") or is_map_key(problem, "receipts"),
+      do: list?(request) and own_ids?(request, items(request, problem))
 
+  def own_response?(request, %{body: %{"type" => "urn:bitnexus:problem:declined"} = problem}) do
     case request do
       %{method: "GET", segments: ["receipts", id]} -> Id.same?(id, problem["id"])
       %{method: "GET"} -> false
       # A node declines a whole list only if it lists the decline of each item.
-      _write -> own_ids?(request, if(list?(request), do: declines, else: [problem]))
+      _write -> not list?(request) and own_ids?(request, [problem])
     end
   end
 
-  def own_response?(request, %{body: %{"type" => "urn:bitnexus:problem:conflict"} = problem}) do
-    case problem do
-      %{"receipts" => conflicts} -> own_ids?(request, conflicts)
-      %{"id" => id} -> Enum.any?(request.ids, &(is_nil(&1) or Id.same?(&1, id)))
-      _unnamed -> true
-    end
-  end
+  def own_response?(request, %{body: %{"type" => "urn:bitnexus:problem:conflict", "id" => id}}),
+    do: Enum.any?(request.ids, &(is_nil(&1) or Id.same?(&1, id)))
 
   def own_response?(request, %{status: status, body: %{} = result})
       when status in [200, 201, 207] do
@@ -134,7 +131,24 @@ defmodule BitNexusLedger.Request do
 
   @doc "Returns the result of each operation of a batch or a group, and otherwise an empty list."
   @spec items(t(), term()) :: [map()]
-  def items(request, result), do: if(list?(request), do: result[result_field(request)], else: [])
+  def items(request, body),
+    do: if(list?(request), do: body["results"] || body["receipts"] || [], else: [])
+
+  @doc "Returns the results by item of the request. The entry of a group is a list."
+  @spec by_item(t(), [map()]) :: [map() | [map()]]
+  def by_item(%{segments: ["operations"], body: body}, results) do
+    groups = Enum.map(body["operations"], & &1["atomic"]) ++ (body["groups"] || [])
+
+    {entries, []} =
+      Enum.map_reduce(groups, results, fn
+        nil, [result | rest] -> {result, rest}
+        members, rest -> Enum.split(rest, length(members))
+      end)
+
+    entries
+  end
+
+  def by_item(_request, results), do: results
 
   defp list?(request), do: request.body != nil and is_map_key(@lists, request.segments)
 
