@@ -34,7 +34,7 @@ export async function findTransfers(query) {
   const transfers = [];
   let page = { next: query.after };
   do {
-    page = await fetchFresh("api/v1/ledger/transfers", { ...query, follow_ups: "all", after: page.next, limit: query.limit - transfers.length });
+    page = await fetchFresh("api/v1/ledger/transfers", { follow_ups: "all", ...query, after: page.next, limit: query.limit - transfers.length });
     transfers.push(...page.transfers);
   } while (transfers.length < query.limit && page.next !== null);
   return { ...page, transfers };

@@ -29,7 +29,7 @@ export async function findSpellings(text, find) {
 }
 
 /** Return the spellings of `text` that are references. A failed request finds nothing. */
-export const findReferences = (text) => findSpellings(text, (reference) => findTransfers({ reference, limit: 1 }).then((page) => page.transfers.map(() => reference), () => []));
+export const findReferences = (text) => findSpellings(text, (reference) => findTransfers({ reference, follow_ups: "inheriting", limit: 1 }).then((page) => page.transfers.map(() => reference), () => []));
 
 /** Return the search suggestions as `{kind, text, address}`, most likely first. */
 function suggestions(text, { accounts, users, references, id, isWhole }, cluster) {
