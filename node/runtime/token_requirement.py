@@ -1,6 +1,6 @@
 """Decides whether a node's cluster requires tokens, and remembers that across restarts.
 
-A cluster requires tokens as soon as any member has had an access file. A node learns this from its
+A cluster requires tokens as soon as any voter has had an access file. A node learns this from its
 own configuration, from a token in the chain, or from another member. It then serves no client
 without an access file of its own (`node.api.http.server`), but it still takes part in consensus.
 

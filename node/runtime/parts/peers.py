@@ -117,7 +117,11 @@ class Peers:
         return self.key_guard.hello(peer, requires_tokens=self._node.token_state.is_required)
 
     def _require_tokens(self, peer: MemberId) -> None:
-        require_tokens(self._node, f"{self._name_of(peer)} requires tokens")
+        """Adopt a voter's requirement. A new node's chain may not yet list a peer as a voter."""
+        roster = self._core.raft.log.roster
+        voters, removed = roster.latest.voters, roster.former(roster.latest_index)
+        if peer in voters or (self.own.public_key not in voters and peer not in removed):
+            require_tokens(self._node, f"{self._name_of(peer)} requires tokens")
 
     def _on_message(self, peer: MemberId, raw: bytes) -> None:
         if self.key_guard.receive(peer, raw):

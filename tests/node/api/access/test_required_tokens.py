@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from bitnexus import LedgerClient
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.config import TOKENS_REQUIRED_FILE, load_config
-from bitnexus.node.protocol.rights import ALL_RIGHTS
+from bitnexus.node.keys.access import add_client
+from bitnexus.node.protocol.rights import ALL_RIGHTS, Right
 from bitnexus.node.runtime import token_requirement
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.parts.peers import Peers
@@ -168,6 +169,37 @@ async def test_cluster_without_tokens_stays_open(tmp_path):
                 201 == (await http.post(server.url + SUBMIT, json=RECORD, params=query)).status_code
             )
     assert [] == list(tmp_path.rglob(TOKENS_REQUIRED_FILE))
+
+
+async def test_only_a_voter_makes_an_open_cluster_require_tokens(tmp_path):
+    async with InProcessCluster(tmp_path, 1) as cluster:
+        add_client(cluster.access_file, "reader", frozenset({Right.READ}))
+        await cluster.start("node1")
+        member = cluster.invite("replica")
+        guarded = replace(cluster.configs["replica"], access_file=cluster.access_file)
+        cluster.configs["replica"] = replace(guarded, read_replica=True)
+        await cluster.start("replica")
+        await cluster.serve("replica")
+        await cluster.change(lambda admin: admin.add(member, timeout_s=WAIT_S))
+        founder = cluster.nodes["node1"]
+        await until(lambda: founder._parts.peers.monitor.tracker.last_report(member.public_key))
+        assert not founder.token_state.is_required
+
+        await cluster.stop("replica")
+        await cluster.change(lambda admin: admin.remove("replica", timeout_s=WAIT_S))
+        await cluster.start("replica")
+        log = cluster.nodes["replica"]._parts.core.raft.log
+        await until(lambda: member.public_key in log.roster.former(log.commit_index))
+        assert not founder.token_state.is_required
+
+        member = cluster.invite("voter")
+        cluster.configs["voter"] = replace(
+            cluster.configs["voter"], access_file=guarded.access_file
+        )
+        await cluster.start("voter")
+        await cluster.serve("voter")
+        await cluster.change(lambda admin: admin.add(member, timeout_s=WAIT_S))
+        await until(lambda: founder.token_state.is_required)
 
 
 async def test_join_needs_an_access_file(tmp_path, monkeypatch):
