@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from typing import BinaryIO, Final
 
 from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry, contents_without_ids, with_ids
+from bitnexus.node.protocol.input.operations import IMPORT_ROW_PREFIX
 from bitnexus.node.protocol.input.references import uuid8, uuid8s
 
 _KEPT_BYTES: Final = 16
@@ -101,7 +102,7 @@ class Numbering:
 
 def series_key(identifier: bytes) -> str:
     """Return the idempotency key that a scoped token sends instead of a derived id."""
-    return f"import:{identifier.hex()}"
+    return IMPORT_ROW_PREFIX + identifier.hex()
 
 
 def _digests(digest: bytes, entries: Sequence[ImportEntry]) -> tuple[list[bytes], bytes]:

@@ -45,7 +45,7 @@ from bitnexus.node.api.messages.problems import (
 )
 from bitnexus.node.keys.access import ApiClient, Users
 from bitnexus.node.protocol.input.operation_lists import items_of
-from bitnexus.node.protocol.input.operations import IMPORT_ROW_KEY, id_of_key
+from bitnexus.node.protocol.input.operations import IMPORT_ROW_KEY, IMPORT_ROW_PREFIX, id_of_key
 from bitnexus.node.protocol.input.references import is_uuid8
 from bitnexus.node.protocol.outcomes import ChainFormatError
 from bitnexus.node.protocol.rights import Right
@@ -331,7 +331,7 @@ def _is_unproven(member: Requested, operation: Operation) -> bool:
     metadata = msgpack.decode(operation.payload)
     row = metadata.get(IMPORT_ROW_KEY) if isinstance(metadata, dict) else None
     with suppress(InvalidTransactionError):
-        if isinstance(row, str):
+        if isinstance(row, str) and row.startswith(IMPORT_ROW_PREFIX):
             return operation.id != id_of_key(operation.kind, operation.user_id, row)
     return True
 

@@ -28,12 +28,13 @@ from bitnexus.consensus.transaction import decode_transaction, transaction_id
 from bitnexus.node.api.decoding.fast_decoder import Requested
 from bitnexus.node.api.decoding.transaction_decoder import SubmitBody, read_submission
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error
-from bitnexus.node.keys.access import Users
+from bitnexus.node.keys.access import ApiClient, Users
 from bitnexus.node.protocol.input.account_requests import PAYMENT_KINDS
 from bitnexus.node.protocol.input.operations import id_of_key
 from bitnexus.node.protocol.input.references import id_of_reference, uuid8
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
 from bitnexus.node.protocol.outcomes import Outcome, Refusal, RefusalReason
+from bitnexus.node.protocol.rights import PAYING_RIGHTS
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.index.recent import user_of
 
@@ -41,6 +42,7 @@ IDEMPOTENCY_KEY: Final = b"idempotency-key"
 MAX_KEY_CHARACTERS: Final = 255
 CLAIM_RECORD: Final = ("idempotency-keys", "claim")
 """The user and the kind of the claims of 0.13.0."""
+_CLAIM_USER: Final = CLAIM_RECORD[0].encode()
 _PLACE: Final = "header.idempotency-key"
 _QUOTED: Final = re.compile(r'"((?:[ !#-\[\]-~]|\\["\\])*+)"')
 _BARE: Final = re.compile(r"[!#-+\--:<-~]++")
@@ -135,6 +137,25 @@ async def follow_claim(node: Node, payment: Requested) -> bool:
         return False
     payment.content = payment.raw = _with_id(payment.raw, claim.id.bytes)
     return True
+
+
+def first_claim(raws: Sequence[bytes]) -> int | None:
+    """Return the position of the first record of the claims' user, or None."""
+    if _CLAIM_USER not in b"".join(raws):  # much faster than reading each user
+        return None
+    return next((place for place, raw in enumerate(raws) if user_of(raw) == _CLAIM_USER), None)
+
+
+def check_claims(client: ApiClient, submission: SubmitBody) -> None:
+    """Raise ProblemError if a client records a claim, although it may not make every payment.
+
+    A claim that names an equal payment would report a new order as paid.
+    """
+    if not PAYING_RIGHTS.isdisjoint(client.rights):
+        return
+    if (place := first_claim(submission.transactions)) is not None:
+        detail = "is reserved for tokens that can pay from all accounts. Use another user id"
+        raise fault_error(ProblemKind.FORBIDDEN, f"{submission.path_of(place)}.user_id", detail)
 
 
 def check_reuse(raws: Iterable[bytes], key: str | None, outcomes: Iterable[Outcome]) -> None:

@@ -9,7 +9,9 @@ from bitnexus.node.api.access.authorization import require_own_ids, require_user
 from bitnexus.node.api.decoding.fast_decoder import Requested
 from bitnexus.node.api.decoding.idempotency_key import (
     IDEMPOTENCY_KEY,
+    check_claims,
     check_reuse,
+    first_claim,
     read_key,
     read_with_key,
 )
@@ -74,6 +76,7 @@ async def record_transactions(api: ApiContext, request: ApiRequest) -> Reply:
             submission = await read_with_key(request.body, key)
     api.bodies.note_read(len(request.body), len(submission.transactions))
     await require_users(request.client, submission)
+    check_claims(request.client, submission)
     await require_own_ids(node, request, submission, key, fair=api.fair, timeout_s=timeout_s)
     await check_deferred_errors(node, submission.deferred_errors, timeout_s=timeout_s)
     raws, author = submission.transactions, ""
@@ -112,7 +115,8 @@ def _admit(node: Node, requests: Sequence[ApiRequest]) -> Sequence[Requested | N
     """Decode the bodies that are single plain records."""
     if node.is_full:
         raise ProblemError(full_problem())
-    if raws := read_plain_singles([request.body for request in requests], new_transaction_ids):
+    raws = read_plain_singles([request.body for request in requests], new_transaction_ids)
+    if raws and first_claim(raws) is None:
         return [Requested(raw, "record", raw=raw) for raw in raws]
     return [_admit(node, [request])[0] for request in requests] if len(requests) > 1 else [None]
 

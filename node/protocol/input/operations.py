@@ -70,6 +70,8 @@ type KeyLike = str | bytes
 MAX_KEY_BYTES: Final = 1024
 IMPORT_ROW_KEY: Final = "bitnexus_row"
 """The metadata key for the text from which an import derives a transfer's id with `id_of_key`."""
+IMPORT_ROW_PREFIX: Final = "import:"
+"""The start of that text. Other texts could name the former id of another scope's header."""
 _SMALL_DECIMAL: Final = re.compile(r"-?[0-9](\.[0-9]{1,17})?E-[0-9]{1,2}")
 """The form in which `str` writes a Decimal below 0.000001, such as "1E-18"."""
 _FOLLOW_UPS: Final[dict[str, type[Void | Reverse | Increase]]] = {

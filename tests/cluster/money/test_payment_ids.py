@@ -43,11 +43,11 @@ def former_id(kind, body, key):
     return derived("operation", kind, body.get("from") or body["original"], key)
 
 
-def claim(http, kind, key, payload):
+def claim(http, kind, key, payload, **options):
     """Record a claim as a node of 0.13.0 does before it submits a payment."""
     record = {"user_id": "idempotency-keys", "kind": "claim", "payload": payload}
     record["id"] = derived("idempotency-key", kind, None, key)
-    return http.send("POST", "transactions", json=record)
+    return http.send("POST", "transactions", json=record, **options)
 
 
 @pytest.fixture(params=[0, MAX_AT_ONCE_BYTES], ids=["batch", "handler"])
@@ -207,6 +207,21 @@ def test_an_invalid_claim_is_a_used_key(http, send):
         send("transfer", payment(http.ledger, "transfer")[0], key)
 
 
+def test_a_token_that_cannot_pay_cannot_mark_an_order_as_paid(http, send):
+    (body, payer), key = payment(http.ledger, "transfer"), fresh("order")
+    earlier = {"id": http.write("transfer", body | {"id": fresh("order")})["id"]}
+    headers = bearer(http.ledger.issue_token(fresh("log"), may="record").secret)
+    with pytest.raises(RefusedError, match=r"user_id.* is reserved"):
+        claim(http, "transfer", key, earlier, headers=headers)
+    mention = {"user_id": "a", "kind": "claim", "payload": "idempotency-keys"}
+    batch = {"transactions": [mention, mention | {"user_id": "idempotency-keys"}]}
+    with pytest.raises(RefusedError, match=r"\[1\]\.user_id.* is reserved"):
+        http.send("POST", "transactions", json=batch, headers=headers)
+    assert http.send("POST", "transactions", json=mention, headers=headers)["id"]
+    assert earlier["id"] != send("transfer", body, key)["id"]
+    assert -2 == http.ledger.account(payer).balance
+
+
 def test_a_node_that_lags_catches_up_before_it_searches_for_the_former_id(http, send, monkeypatch):
     (body, payer), key = payment(http.ledger, "transfer"), fresh("order")
     node, former = http.site.node, former_id("transfer", body, key)
@@ -242,12 +257,23 @@ def test_payments_of_an_earlier_release_can_share_a_key(http):
 def test_a_scoped_import_can_use_only_the_ids_of_its_own_account(http):
     (own, payer), (foreign, _) = payment(http.ledger, "transfer"), payment(http.ledger, "transfer")
     headers = bearer(http.ledger.issue_token(fresh("app"), may="pay", users=payer).secret)
-    for body, row in ((foreign, "row"), (own, "other"), (own, ""), (own, 7)):
-        named = {"id": former_id("transfer", body, "row"), "metadata": {"bitnexus_row": row}}
+    for body, row in ((foreign, "import:1"), (own, "import:2"), (own, ""), (own, 7)):
+        named = {"id": former_id("transfer", body, "import:1"), "metadata": {"bitnexus_row": row}}
         with pytest.raises(RefusedError, match="is a derived id"):
             http.write("transfer", own | named, headers=headers)
-    named["metadata"] = {"bitnexus_row": "row"}
+    named["metadata"] = {"bitnexus_row": "import:1"}
     assert named["id"] == http.write("transfer", own | named, headers=headers)["id"]
+
+
+def test_a_customer_cannot_use_up_the_key_of_a_charge_to_its_account(http, send):
+    (body, payer), key = payment(http.ledger, "transfer"), fresh("fee")
+    headers = bearer(http.ledger.issue_token(fresh("app"), may="pay", users=payer).secret)
+    named = {"id": former_id("transfer", body, key), "metadata": {"bitnexus_row": key}}
+    with pytest.raises(RefusedError, match="is a derived id"):
+        http.write("transfer", body | named, headers=headers)
+    own = http.write("transfer", body, headers=headers | {"Idempotency-Key": key})
+    assert own["id"] != send("transfer", body, key)["id"]
+    assert -2 == http.ledger.account(payer).balance
 
 
 def test_concurrent_requests_with_one_header_pay_once(http):
