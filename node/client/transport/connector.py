@@ -33,8 +33,6 @@ _BYTES_ACKED: Final = slice(120, 128)
 """The position of `tcpi_bytes_acked` in Linux's `struct tcp_info`."""
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 """OpenSSL's error codes for a server that responds in plain HTTP instead of TLS."""
-_SOCKET_PACKAGES: Final = sys.stdlib_module_names | {"bitnexus", "eventlet", "gevent", "uvloop"}
-"""The packages through which the error of a socket can pass."""
 
 
 class Driver(Protocol):
@@ -167,16 +165,18 @@ def acknowledged_bytes(own: Any) -> int:  # noqa: ANN401 - each event loop has i
 def is_from_signal_handler(error: OSError) -> bool:
     """Return True if an error around a socket call was not raised by that call.
 
-    A handler can raise any type with any errno, but its frame is then in the traceback.
+    The errors of a socket have an errno. A handler's error can have an errno too, but its traceback
+    then has a function whose argument is the interrupted frame. Other functions in the traceback
+    prove nothing, because a library can wrap the socket's methods.
     """
-    if type(error).__module__ == "ssl":  # a library such as truststore can wrap the handshake
-        return False
     entry = error.__traceback__
-    while entry is not None:
-        if entry.tb_frame.f_globals.get("__name__", "").partition(".")[0] not in _SOCKET_PACKAGES:
-            return True
-        entry = entry.tb_next
-    return False
+    while entry is not None and entry.tb_next is not None:
+        caller, entry = entry.tb_frame, entry.tb_next
+        for value in entry.tb_frame.f_locals.values():
+            arguments = value if type(value) is tuple else (value,)  # a handler can take `*args`
+            if any(argument is caller for argument in arguments):
+                return True
+    return error.errno is None
 
 
 def unpatched(module: ModuleType, name: str) -> Any:  # noqa: ANN401 - any attribute

@@ -255,15 +255,20 @@ def test_the_timeout_of_a_signal_handler_reaches_the_caller(ledger, other, monke
 
 @pytest.mark.parametrize("call", ["connect_ex", "setsockopt", "send", "recv"])
 @pytest.mark.parametrize("code", [errno.ETIME, errno.ECONNRESET])
-def test_a_signal_handler_can_raise_an_error_with_an_errno(other, call, code):
+@pytest.mark.parametrize("has_names", [False, True])
+def test_a_signal_handler_can_raise_an_error_with_an_errno(other, call, code, has_names):
     def expire(*_):
         raise TimeoutError(code, "the application's alarm")
+
+    def expire_with_names(_number, _frame):
+        expire()
 
     def signal_after_the_call(_frame, event, function):
         if event == "c_return" and function.__name__ == call:
             signal.raise_signal(signal.SIGUSR1)
 
-    ledger, previous = Ledger(other.url), signal.signal(signal.SIGUSR1, expire)
+    ledger = Ledger(other.url)
+    previous = signal.signal(signal.SIGUSR1, expire_with_names if has_names else expire)
     sys.setprofile(signal_after_the_call)
     try:
         with ledger, pytest.raises(TimeoutError, match="alarm"):
@@ -271,6 +276,23 @@ def test_a_signal_handler_can_raise_an_error_with_an_errno(other, call, code):
     finally:
         sys.setprofile(None)
         signal.signal(signal.SIGUSR1, previous)
+
+
+@pytest.mark.parametrize("call", ["connect_ex", "setsockopt", "send", "recv"])
+def test_a_socket_error_is_retried_if_a_library_wraps_sockets(other, monkeypatch, call):
+    original, failures = getattr(socket.socket, call), [errno.ECONNRESET]
+
+    def wrapper(own, *args):
+        if threading.current_thread() is threading.main_thread() and failures:
+            if call == "send":
+                own.shutdown(socket.SHUT_RDWR)
+            raise OSError(failures.pop(), "the peer has reset the connection")
+        return original(own, *args)
+
+    monkeypatch.setattr(socket.socket, call, wrapper)
+    with Ledger(other.url) as ledger:
+        assert pay(ledger).id == other.seen[-1]["id"]
+    assert [] == failures
 
 
 def test_a_signal_at_the_start_of_a_call_ends_its_trace(other, monkeypatch):
