@@ -254,10 +254,16 @@ def test_commands_skip_a_member_that_they_may_not_contact():
         member = Member("node2", bytes(32), "h:1", urlsplit(other).netloc)
         node.membership = Membership((node.member, member))
         result = run("status", "--node", url, "--timeout", "60")
+        strict = run("status", "--strict", "--node", url, "--timeout", "60")
         node.leader = "node2"
+        needed = run("member", "promote", "node2", "--if-needed", "--node", url)
         assert "node1" == asyncio.run(ask_for_the_leader(url)).node
     assert 0 == result.code
     (row,) = (line for line in result.stdout.splitlines() if line.startswith("node2"))
     assert "not contacted" in row
     assert "BITNEXUS_INSECURE_HTTP" in row
+    assert ExitCode.UNREACHABLE == strict.code
+    assert "voter node2 is not ready: plain HTTP" in strict.error
+    assert ExitCode.USAGE == needed.code
+    assert "the leader node2: plain HTTP" in needed.error
     assert [] == received

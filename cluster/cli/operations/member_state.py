@@ -54,6 +54,8 @@ async def committed_status(nodes: ClientOptions) -> Cluster:
             if latest.commit_index >= first.last_index:
                 return first
             cause = f"the leader {latest.node} has not committed block {first.last_index}"
+        else:
+            seen.check_leader_contact()
         if time.monotonic() >= deadline_s:
             detail = f"cannot check whether the change is needed, because {cause}"
             raise CommandError(f"{detail}. Run `bitnexus status`", ExitCode.UNREACHABLE)

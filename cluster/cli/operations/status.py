@@ -139,6 +139,14 @@ class StatusSnapshot:
         reasons = await asyncio.gather(*map(check, voters))
         return {one.name: reason for one, reason in zip(voters, reasons, strict=True) if reason}
 
+    def check_leader_contact(self) -> None:
+        """Raise CommandError if the leader was not contacted, because waiting cannot help."""
+        for member in self.best.members:
+            error = self._error(member.http)
+            if member.name == self.best.leader and isinstance(error, NotContactedError):
+                detail = f"cannot contact the leader {member.name}: {error}"
+                raise CommandError(detail, ExitCode.USAGE)
+
     def rows(self) -> list[tuple[str, ...]]:
         """Return one table row per member."""
         return [self._row(member) for member in self.best.members]
