@@ -25,7 +25,7 @@ class BatchError(LedgerClientError):
     """
 
     def __init__(self, outcomes: tuple[Any, ...]) -> None:
-        failed = [outcome for outcome in outcomes if isinstance(outcome, LedgerClientError)]
+        failed = [outcome for outcome in outcomes if isinstance(outcome, Exception)]
         super().__init__(
             f"{len(failed)} of {len(outcomes)} items of the batch have no result; first error: "
             f"{failed[0]}"

@@ -15,6 +15,7 @@ from typing import Final, Literal, cast
 import msgspec
 from msgspec.structs import replace
 
+from bitnexus.consensus.accounts.results import Decision
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.books.account_reads import EntryQuery
 from bitnexus.node.books.account_views import Recorded, lock_view, transfer_view
@@ -52,6 +53,7 @@ from bitnexus.node.protocol.outcomes import (
     LedgerError,
     Outcome,
     Refusal,
+    RefusedBatchError,
     RefusedError,
 )
 from bitnexus.node.runtime.writes.dry_run import DryRun
@@ -86,7 +88,8 @@ class AccountMethods(ListMethods, WritingNode):
     ) -> list[Transfer]:
         """Decide each transfer separately and in order. A decline is a status, not an error.
 
-        After a RefusedError, other transfers of the batch may have been recorded.
+        If a transfer has no outcome, this raises an error that is both a RefusedError and a
+        BatchError. Its `outcomes` has a `Transfer` or a RefusedError for each transfer.
         """
         check_batch_size("transfers", len(transfers))
         drafts = []
@@ -97,11 +100,14 @@ class AccountMethods(ListMethods, WritingNode):
                 field = f"transfers[{number}].{error.field}"
                 raise InvalidTransactionError(field, error.detail) from None
             await _yield_after(number)
-        results: list[Transfer] = []
+        results: list[Transfer | RefusedError] = []
         for outcome in await self._record(drafts, "transfers", timeout_s):
             await _yield_after(len(results))
-            results.append(_decoded(transfer_view(_recorded(outcome), None)))
-        return results
+            if isinstance(outcome, Refusal):
+                results.append(RefusedError(outcome))
+            else:
+                results.append(_decoded(transfer_view(_recorded(outcome), None)))
+        return _complete(results)
 
     # Reads
 
@@ -280,24 +286,32 @@ class AccountMethods(ListMethods, WritingNode):
         self, drafts: Sequence[Draft], *, is_atomic: bool, is_dry_run: bool, timeout_s: float | None
     ) -> list[AnyResult]:
         timeout_s = TIMEOUT_S if timeout_s is None else timeout_s
-        results: list[AnyResult] = []
+        decided: list[Outcome | Decision] = []
         if is_dry_run:
             await Admission(self, "operations", timeout_s).check_all(drafts)
             pause = partial(asyncio.sleep, 0)
             run = await DryRun.begin(self, pause, timeout_s=timeout_s)
             for item in items_of(drafts):
-                for decision in await run.decide([one.raw for one in item]):
-                    if isinstance(decision, Refusal):
-                        raise RefusedError(decision)
-                    results.append(dry_result(self, decision, None))
-            return results
-        outcomes = await self._record(drafts, "operations", timeout_s, is_atomic=is_atomic)
-        if is_atomic and (refusal := group_refusal(outcomes)) is not None:
-            raise RefusedError(refusal)
-        for outcome in outcomes:
-            await _yield_after(len(results))
-            results.append(_decoded(await recorded_result(self, _recorded(outcome), None)))
-        return results
+                decided += await run.decide([one.raw for one in item])
+        else:
+            decided += await self._record(drafts, "operations", timeout_s, is_atomic=is_atomic)
+        results: list[AnyResult | RefusedError] = []
+        for item in items_of(drafts):
+            outcomes = decided[len(results) : len(results) + len(item)]
+            if (refusal := group_refusal(outcomes)) is not None:
+                if is_atomic:
+                    raise RefusedError(refusal)
+                results += [RefusedError(refusal)] * len(item)
+                continue
+            for outcome in outcomes:
+                await _yield_after(len(results))
+                results.append(await self._result(outcome))
+        return _complete(results)
+
+    async def _result(self, outcome: Outcome | Decision) -> AnyResult:
+        if isinstance(outcome, Decision):
+            return dry_result(self, outcome, None)
+        return _decoded(await recorded_result(self, _recorded(outcome), None))
 
     async def _record_operation(self, raw: bytes, source: IdSource, timeout_s: float) -> Recorded:
         """Record one operation and return it if it was accepted."""
@@ -390,6 +404,13 @@ def _recorded(outcome: Outcome) -> Recorded:
         raise RefusedError(outcome)
     assert isinstance(outcome, Decided), "a committed operation has a decision"
     return Recorded.of(outcome)
+
+
+def _complete[Result](results: list[Result | RefusedError]) -> list[Result]:
+    """Return the results of a batch. Raises RefusedBatchError if an item has no result."""
+    if any(isinstance(result, RefusedError) for result in results):
+        raise RefusedBatchError(tuple(results))
+    return cast("list[Result]", results)
 
 
 async def _yield_after(number: int) -> None:

@@ -1,13 +1,15 @@
 """`Node` has the account methods that its page promises, with the results of the client."""
 
+import copy
 import inspect
 import re
 
 import pytest
 
-from bitnexus import LedgerClient, Node
+from bitnexus import BatchError, LedgerClient, NewTransfer, Node
 from bitnexus.node.books.decision_reads import STEP_ROWS
 from bitnexus.node.protocol.input.operation_lists import ListMethods
+from bitnexus.node.protocol.outcomes import RefusalReason, RefusedError
 from tests.cluster.money.interfaces import fresh, open_accounts
 from tests.support.manual import text_of
 
@@ -44,3 +46,41 @@ def test_get_accounts_returns_what_the_client_returns(python, embedded):
     assert {} == embedded.call("get_accounts", [])
     with pytest.raises(TypeError, match="must be a list"):
         embedded.call("get_accounts", ada)
+
+
+@pytest.mark.parametrize("is_dry_run", [False, True])
+def test_each_group_of_a_failed_batch_has_its_own_outcome(site, is_dry_run):
+    ada, shop = open_accounts(site.ledger, "ada", "shop", floor=None)
+    used = site.ledger.transfer(ada, shop, "9", "EUR").id
+    batch, groups = site.node.batch(dry_run=is_dry_run), []
+
+    async def record():
+        async with batch:
+            for second_id in (None, used, None):
+                with batch.atomic() as group:
+                    group.transfer(ada, shop, "1", "EUR", id=fresh("order"))
+                    group.transfer(ada, shop, "1", "EUR", id=second_id)
+                groups.append(group)
+
+    with pytest.raises(RefusedError) as caught:
+        site.thread.run(record())
+    assert RefusalReason.CONFLICT is caught.value.refusal.reason
+    with pytest.raises(BatchError, match="2 of 6 items"):
+        _ = batch.results
+    with pytest.raises(RefusedError, match=r"^conflict"):
+        _ = groups[1].results
+    assert ["posted"] * 4 == [result.status for result in groups[0].results + groups[2].results]
+    assert (9 if is_dry_run else 13) == site.ledger.account(shop).balance
+
+
+def test_a_failed_batch_of_transfers_lists_each_outcome(site):
+    ada, shop = open_accounts(site.ledger, "ada", "shop", floor=None)
+    used = site.ledger.transfer(ada, shop, "9", "EUR").id
+    fields = {"source": ada, "target": shop, "amount": "1", "currency": "EUR"}
+    with pytest.raises(BatchError) as caught:
+        site.thread.run(
+            site.node.transfers([NewTransfer(id=used, **fields), NewTransfer(**fields)])
+        )
+    conflict, posted = copy.copy(caught.value).outcomes
+    assert RefusalReason.CONFLICT is conflict.refusal.reason
+    assert "posted" == posted.status
