@@ -339,7 +339,7 @@ async def _verify_postgres(chain: ChainStore, dsn: str) -> VerifyResult:
         prefix = f"block {found.difference.index}"
         what = str(found.difference).removeprefix(prefix).lstrip(",: ")
         if chain.hard_state.commit_index < found.difference.index <= last:
-            what += " (this block is not committed on this node: try another node)"
+            what += " (the block may be uncommitted. Repeat the check after the next write)"
         finding = AuditFailure(found.difference.index, what)
     behind = chain.hard_state.commit_index - found.checkpointed_index
     note = f"{counted(behind, 'block')} behind" if behind > 0 else ""

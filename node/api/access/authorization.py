@@ -83,8 +83,8 @@ def derived_id_error(client: ApiClient, path: str) -> ProblemError:
     """Build the error for a derived id that a scoped client sent without its key or text."""
     detail = (
         f"is a derived id (UUID version 8), which {client.name} may send only with its key or as "
-        "its text. Send the text id, the `key` of a record or an Idempotency-Key header, or use a "
-        "UUID of another version"
+        "its text, unless it is already recorded in the token's scope. Send the text id, the `key` "
+        "of a record or an Idempotency-Key header, or use a UUID of another version"
     )
     return fault_error(ProblemKind.FORBIDDEN, f"{path}.id", detail)
 
