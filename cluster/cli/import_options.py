@@ -1,11 +1,14 @@
 """The options of the commands that read a file, such as `submit --file` and `import`."""
 
+import re
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Final, Literal
 
 import typer
+
+from bitnexus.cluster.errors import CommandError, ExitCode
 
 file_option: Final = partial(typer.Option, rich_help_panel="A file")
 
@@ -14,6 +17,20 @@ _of_table: Final = partial(typer.Option, rich_help_panel="A table (CSV, TSV or a
 _column: Final = partial(
     typer.Option, metavar="COLUMN", rich_help_panel="Columns of a table (a name, a number or none)"
 )
+
+
+ClosingBalance = Annotated[
+    str | None,
+    typer.Option(
+        metavar="AMOUNT", help="The bank's balance, if the file has none. A debt is negative."
+    ),
+]
+
+
+def check_closing_balance(text: str | None) -> None:
+    """Raise CommandError if the value of `--closing-balance` is not an amount."""
+    if text is not None and not re.fullmatch(r"[+-]?[0-9]{1,38}(\.[0-9]{1,38})?", text):
+        raise CommandError("--closing-balance needs an amount such as -1234.50", ExitCode.USAGE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,13 +48,15 @@ class ReadRequest:
     date: Annotated[str | None, _column(help="The booking date.")] = None
     memo: Annotated[str | None, _column(help="The description.")] = None
     reference: Annotated[str | None, _column(help="The reference.")] = None
-    balance: Annotated[str | None, _column(help="The running balance, to validate.")] = None
+    balance: Annotated[
+        str | None, _column(help="The running balance. none if the file has no balance.")
+    ] = None
     status: Annotated[str | None, _column(help="Whether a payment is pending or failed.")] = None
     ignore_columns: Annotated[
         list[str] | None,
         _column(
             metavar="A,B",
-            help="Columns that affect no amount or date. `import` does not record them.",
+            help="Columns that affect no amount or date, and are never recorded.",
         ),
     ] = None
     mapping: Annotated[
@@ -102,6 +121,16 @@ class ReadRequest:
             help="Read only the rows with this value, such as Currency=EUR. Can be repeated.",
         ),
     ] = None
+    extra_cells: Annotated[
+        Literal["join"] | None, _of_table(help="Append a row's extra cells to its last column.")
+    ] = None
+    balance_rows: Annotated[
+        list[str] | None,
+        _of_table(
+            metavar="TEXT",
+            help="The text of rows that state a balance or a total. Can be repeated.",
+        ),
+    ] = None
     skip_rows: Annotated[
         list[str] | None,
         _of_table(metavar="ROWS", help="Skip these rows, such as 2,15-17 or hidden."),
@@ -120,6 +149,10 @@ class ReadRequest:
 class FileRequest(ReadRequest):
     """The options of the commands that record a file."""
 
+    metadata_columns: Annotated[
+        list[str] | None,
+        _column(metavar="A,B", help="Further columns to record. They cannot be erased."),
+    ] = None
     id_from: Annotated[
         str | None,
         file_option(
@@ -177,6 +210,7 @@ class TransfersRequest(FileRequest):
     counter_account: Annotated[
         str | None, typer.Option(metavar="NAME", help="The other account of each of its rows.")
     ] = None
+    closing_balance: ClosingBalance = None
     fee_account: Annotated[
         str | None, typer.Option(metavar="NAME", help="The account that receives the fees.")
     ] = None

@@ -71,7 +71,7 @@ _RECORD: Final[dict[str, Any]] = {
     "kind": "deposit",
     "payload": {"amount": 5, "currency": "EUR"},
 }
-_BANK: Final = "--account @books --counter-account @unsorted"
+_BANK: Final = "--account @books --counter-account @unsorted --balance none"
 _STATEMENT: Final = "Date,Amount,Currency,Description"
 _LIST: Final = "date,from,to,amount,currency,reference"
 _NODE: Final = "--data-dir ledger/node1"

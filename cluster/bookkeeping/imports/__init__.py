@@ -6,8 +6,9 @@ ids, `matching` compares them with the ledger, and `legacy` recognizes the impor
 `preview` summarizes both kinds of file. `statements` reads the formats of banks as tables, and
 `undo` finds the transfers of an import.
 
-`review` finds what is not understood in a table, and `questions` collects all open questions.
-`row_checks` checks all rows for balances (`balance_rows`) and for foreign amounts (`currencies`).
+A table takes three steps. `grid` reads its cells. `layout` interprets them, with `columns` and
+`inference`. `checking` compares the amounts with the balances, and `explanations` finds the cause
+of a difference. `doubts` and `currency_check` find the questions, and `questions` collects them.
 `reconciliation` checks a statement against its account, and `former` recognizes rows that were
 recorded under another reading. `selection` filters the rows of one account and one currency.
 

@@ -205,9 +205,7 @@ def read_currency(text: str) -> str:
     """
     code = currency_code(text) or text.strip().upper()
     if not _CODE.fullmatch(code):
-        raise CellError(
-            f"{text!r} is not a currency code. Pass `--currency =CODE` or `--currency none`"
-        )
+        raise CellError(f"{text!r} is not a currency code. Pass `--currency =CODE`")
     return code
 
 

@@ -16,8 +16,6 @@ type Numbers = Sequence[Decimal | None]
 MAX_COMPARED_COLUMNS: Final = 12
 """Columns are compared in pairs and triples, so only this many take part."""
 _MIN_STEPS: Final = 2
-_RATE_TOLERANCE: Final = Decimal("0.03")
-"""A converted amount can include a margin that the stated exchange rate omits."""
 
 
 def number(cell: str, mark: DecimalMark | None) -> Decimal | None:
@@ -74,19 +72,6 @@ def is_gross_and_fee(gross: Numbers, fees: Numbers, amounts: Sequence[Decimal]) 
     )
 
 
-def is_conversion(foreign: Numbers, rates: Numbers, amounts: Sequence[Decimal]) -> bool:
-    """Return whether the amounts result from `foreign` and a rate, in either direction."""
-    rows = [
-        (_size(one), rate, _size(own))
-        for one, rate, own in zip(foreign, rates, amounts, strict=True)
-    ]
-    return any(rates) and all(
-        _is_rate(rate, one, own) or _is_rate(rate, own, one) if rate else one in {0, own}
-        for one, rate, own in rows
-        if one or rate not in {None, 1}
-    )
-
-
 def _is_running(amounts: Numbers, balances: Numbers) -> bool:
     """Return whether most changes of the balance equal an amount, in either row order."""
     rows = [
@@ -109,12 +94,6 @@ def _grouping_mark(digits: str) -> DecimalMark:
 
 def _size(value: Decimal | None) -> Decimal:
     return Decimal(0) if value is None else value.copy_abs()
-
-
-def _is_rate(rate: Decimal, source: Decimal, target: Decimal) -> bool:
-    """Return whether a rate converts `source` to `target`, allowing for the rate's rounding."""
-    rounding = Decimal("0.5").scaleb(min(-2, int(rate.as_tuple().exponent)))
-    return abs(source * rate - target) <= _RATE_TOLERANCE * target + source * rounding
 
 
 def debt(cell: str, mark: DecimalMark | None) -> Decimal | None:

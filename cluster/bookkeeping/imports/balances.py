@@ -1,7 +1,7 @@
 """Checks the balance column of a table against its amounts, separately for each account."""
 
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Iterable, Mapping
+from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import reduce
@@ -20,6 +20,17 @@ class Period(NamedTuple):
 
     opening: Decimal
     closing: Decimal
+
+
+class Movement(NamedTuple):
+    """The part of a valid row that the balances can confirm. `amount` is net of any fee."""
+
+    row: int
+    day: str | None
+    user: str
+    amount: Decimal
+    currency: str | None
+    balance: Decimal | None
 
 
 @dataclass(slots=True)
@@ -44,13 +55,10 @@ class _Account:
 class BalanceCheck:
     """Checks the running balance of rows sorted oldest first, newest first, or in any order."""
 
-    def __init__(self, stated: Mapping[int, Decimal]) -> None:
-        """`stated` maps the numbers of rows such as `Closing balance` to their balances."""
-        self._stated = {rounded(balance): (row, balance) for row, balance in stated.items()}
+    def __init__(self) -> None:
         self.steps = 0
         """How many pairs of consecutive balances were compared."""
         self._accounts: defaultdict[Hashable, _Account] = defaultdict(_Account)
-        self._has_opening_row = False
         self._has_gaps = False
         self.related = 0
         """How many of those pairs differ by the amounts between them, ignoring the sign."""
@@ -79,7 +87,6 @@ class BalanceCheck:
             return
         for end, count in ((balance, 1), (EXACT.subtract(balance, amount), -1)):
             key = rounded(end)
-            self._has_opening_row |= self._stated.pop(key, None) is not None and count < 0
             account.ends[key] += count
             account.exact[key] = end
             if not account.ends[key]:
@@ -96,13 +103,11 @@ class BalanceCheck:
                     self._misses[direction] += 1
                     computed = EXACT.add(account.balance, expected)
                     detail = f"the balance is {balance:f}, but the amounts imply {computed:f}"
+                    detail += (
+                        f". The difference is {EXACT.subtract(computed, balance).copy_abs():f}"
+                    )
                     self._first_miss[direction] = self._first_miss[direction] or (row, detail)
         account.balance, account.amount, account.between = balance, amount, Decimal(0)
-
-    @property
-    def has_two_balances(self) -> bool:
-        """True if amounts were compared with the difference of two stated balances."""
-        return self.related > 0 or self._has_opening_row
 
     @property
     def is_unrelated(self) -> bool:
@@ -140,9 +145,6 @@ class BalanceCheck:
 
     def mismatch(self) -> tuple[int, str] | None:
         """Return the first row whose balance contradicts the amounts, and a description."""
-        if self._stated and self._accounts and not self._has_gaps:
-            row, balance = min(self._stated.values())
-            return row, f"the balance is {balance:f}, but no transaction starts or ends with it"
         is_chain = not self._has_gaps and all(
             sum(map(abs, account.ends.values())) <= len(("opening", "closing"))
             for account in self._accounts.values()
@@ -151,6 +153,20 @@ class BalanceCheck:
         if is_chain and self.steps > 1:
             return None
         return self._first_miss[self._misses.index(min(self._misses))]
+
+
+def check_running(rows: Iterable[Movement], *, is_per_user: bool = False) -> BalanceCheck:
+    """Check the running balance of each currency, or of each user and currency."""
+    check = BalanceCheck()
+    for row in rows:
+        key = (row.user, row.currency) if is_per_user else row.currency
+        check.add(row.row, key, row.amount, row.balance, row.day)
+    return check
+
+
+def total_of(rows: Iterable[Movement]) -> Decimal:
+    """Return the sum of the amounts."""
+    return exact_sum(row.amount for row in rows)
 
 
 def exact_sum(amounts: Iterable[Decimal]) -> Decimal:

@@ -1,7 +1,7 @@
 """Assigns roles to the columns of a table, from the options and from the usual column names.
 
 If an unassigned column appears to contain the amount, the sign, the currency or the date, the
-importer stops and names the option to pass. `review` then examines the remaining columns.
+importer stops and names the option to pass. `doubts` then examines the remaining columns.
 """
 
 import re
@@ -30,9 +30,11 @@ from bitnexus.cluster.bookkeeping.imports.names import (
     UNSETTLED_WORDS,
     USUAL_NAMES,
     fold,
+    listed,
     sign_word,
 )
 from bitnexus.cluster.bookkeeping.imports.options import (
+    ASSUMED_ENCODING,
     CONSTANT,
     NO_COLUMN,
     FileOptions,
@@ -49,7 +51,6 @@ _MINOR_UNITS: Final = re.compile(r"(?<![a-z])(cents|pence|minor)(?![a-z])", re.I
 _STATUS_NAME: Final = re.compile(r"status|статус|状态|狀態")
 _MAX_STATUSES: Final = 8
 _COMPARED_ROWS: Final = 200
-_MIN_CONSTANT_ROWS: Final = 3
 _SIGN_WORDS: Final = DEBIT_WORDS | CREDIT_WORDS
 
 
@@ -69,9 +70,9 @@ class Columns:
         self._options = options
         self._questions: list[str] = []
         self._assumed: dict[str, str] = {}
-        ignored = (options.ignore_columns or "").split(",")
-        self.ignored = {self.find("ignore_columns", name) for name in ignored if name.strip()}
-        """The columns in `--ignore-columns`."""
+        self._settled = SETTLED_WORDS | listed(options.settled_values)
+        self.ignored = self._find_all("ignore_columns")
+        self._metadata = self._find_all("metadata_columns")
         for role in (*USUAL_NAMES, "id_from"):
             if (value := getattr(options, role)) is not None:
                 self._select(role, value)
@@ -129,10 +130,36 @@ class Columns:
         assigned = {at for role, at in self.roles.items() if role != "id_from"} | self.ignored
         return [at for at in range(len(self.names)) if at not in assigned]
 
-    def is_constant(self, at: int) -> bool:
-        """Return whether the first rows, three or more, all have the same value in a column."""
-        values = {cells[at] for cells in self._sample}
-        return len(self._sample) >= _MIN_CONSTANT_ROWS and len(values) == 1 and "" not in values
+    def is_recorded(self, at: int) -> bool:
+        """Return whether a column is recorded, because an option lists it or it has a role."""
+        roles = {role for role, column in self.roles.items() if column == at}
+        if self._options.moves_money:  # The other roles only affect the amount of a transfer.
+            roles &= {"date", "memo", "reference", "id_from"}
+        return bool(roles) or at in self._metadata - self.ignored
+
+    def selector(self, at: int) -> str:
+        """Return the name by which an option selects a column, or else its number."""
+        name = self.names[at]
+        is_legible = name.isascii() or self._options.encoding != ASSUMED_ENCODING
+        is_usable = is_legible and name.isprintable() and set(name).isdisjoint("=,")
+        return name if is_usable and name != f"column {at + 1}" else str(at + 1)
+
+    def word(self, at: int) -> str:
+        """Return `selector` as a word of a shell command."""
+        return shlex.quote(self.selector(at))
+
+    def unsettled_status(self, cells: list[str]) -> str | None:
+        """Return the status of a row that is pending or failed. Some banks put it in the date."""
+        for role in ("status", "date") if self.has_amount else ():
+            cell = self.value(role, cells).strip()
+            if cell[:1].isalpha() and fold(cell) in UNSETTLED_WORDS - self._settled:
+                return cell
+        return None
+
+    def has_unknown_status(self, cells: list[str]) -> bool:
+        """Return whether `--unsettled skip` skips a row because its status is not listed."""
+        is_strict = self._options.moves_money or self._options.settled_values is not None
+        return is_strict and not listed(self.value("status", cells)) - {"-"} <= self._settled
 
     def date_candidates(self) -> list[int]:
         """Return the unassigned columns that contain dates.
@@ -169,6 +196,10 @@ class Columns:
             advice = constant if role in _CONSTANT_ROLES else ""
             raise TableError(f"{flag} {value}: no such column.{advice} {self._listing()}")
         return found[0] if found else None
+
+    def _find_all(self, option: str) -> set[int | None]:
+        names = (getattr(self._options, option) or "").split(",")
+        return {self.find(option, name) for name in names if name.strip()}
 
     def _find_amount(self) -> None:
         options = self._options
@@ -240,7 +271,7 @@ class Columns:
         if self.has_amount or self._questions:
             candidates = self.date_candidates()
             if "date" not in self.roles and self._options.moves_money and self.is_statement:
-                self._assign("date", candidates)  # `review` asks if there are several.
+                self._assign("date", candidates)  # `doubts` asks if there are several.
             self._ask("date", candidates)
 
     def _find_sign(self) -> None:
@@ -346,7 +377,7 @@ class Columns:
             return
         self._assumed[role] = NO_COLUMN if role == "currency" else self.names[candidates[0]]
         choices = [
-            f"`{self._options.flag(role)} {shlex.quote(self.names[at].removeprefix('column '))}`"
+            f"`{self._options.flag(role)} {self.word(at)}`"
             + "".join(f" (such as {cell.strip()!r})" for cell in self._cells(at)[:1])
             for at in list(dict.fromkeys(candidates))[:_SHOWN_COLUMNS]
         ]

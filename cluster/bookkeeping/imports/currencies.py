@@ -5,7 +5,6 @@ the currency that is booked, unless it belongs to the original amount of a conve
 """
 
 import re
-import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from decimal import Decimal
 from itertools import pairwise, product
@@ -14,8 +13,7 @@ from typing import Final, NamedTuple
 
 from bitnexus.cluster.bookkeeping.imports.amounts import SHARED_SYMBOLS, currency_code, split_amount
 from bitnexus.cluster.bookkeeping.imports.arithmetic import number
-from bitnexus.cluster.bookkeeping.imports.errors import RowFinding
-from bitnexus.cluster.bookkeeping.imports.header import split_unit, typed_name, usual_role
+from bitnexus.cluster.bookkeeping.imports.header import split_unit, usual_role
 from bitnexus.cluster.bookkeeping.imports.names import CREDIT_WORDS, DEBIT_WORDS, USUAL_NAMES, fold
 from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell
 from bitnexus.consensus.currencies import DECIMALS
@@ -32,6 +30,15 @@ _ORIGINAL: Final = re.compile(
     r"orig|foreign|purchase|fremd|ursprung|etrang|extranj|ester[ao]|vreemd|oorspr"
 )
 _NUMERIC_CODE: Final = re.compile(r" *[0-9]{3} *")
+_NUMBERS: Final = dict(
+    re.findall(
+        r"(\d+) (\w+)",
+        "036 AUD 124 CAD 156 CNY 203 CZK 208 DKK 344 HKD 348 HUF 356 INR 392 JPY 484 MXN 554 NZD "
+        "578 NOK 643 RUB 702 SGD 710 ZAR 752 SEK 756 CHF 826 GBP 840 USD 946 RON 949 TRY 978 EUR "
+        "980 UAH 985 PLN 986 BRL",
+    )
+)
+"""The ISO 4217 numbers of common currencies. Other numbers are reported as unknown text."""
 _NAME_PART: Final = re.compile(r"[^\s_()\[\],:;]+")
 _ROLE_WORDS: Final = {
     "amount": set[str](),
@@ -43,7 +50,6 @@ _SIDES: Final = ("debit", "credit")
 _MAX_SUMMARY_ROWS: Final = 2
 """An opening and a closing row can have an amount without a currency."""
 _SHOWN_CHARACTERS: Final = 20
-_SHOWN_CODES: Final = 5
 _WORDS: Final = frozenset({"TOP", "ALL"})
 """The codes that are more likely words in a name such as `TOP UP`."""
 
@@ -57,13 +63,11 @@ class StatedCurrency(NamedTuple):
     """The place in the file, such as `column 'Debit currency'`."""
     is_certain: bool
     """Whether the code can select the row, because it certainly belongs to the booked amount."""
-    answer: str = ""
-    """The option which declares that the source does not apply to the amounts."""
     is_fee: bool = False
-    column_number: int | None = None
-    """The number of the source, if it is a column of currencies."""
-    selecting_columns: str = ""
-    """The other columns by which `--where currency=CODE` selects the row despite the source."""
+    column: int | None = None
+    """The index of the source, if it is a column of currencies."""
+    cell: str = ""
+    """The text in that column."""
 
     def contradicts(self, booked: str) -> bool:
         """Return whether the amount would be booked in another currency."""
@@ -72,38 +76,6 @@ class StatedCurrency(NamedTuple):
         if booked not in DECIMALS:  # An asset such as USDC can be stated in its pegged currency.
             return self.code not in booked
         return self.code != booked
-
-    def finding(self, row: int, booked: str | None, other_codes: list[str]) -> RowFinding:
-        """Return the contradiction with a currency, or with a new account, and its remedies."""
-        codes = " and ".join([self.code, *other_codes][:_SHOWN_CODES])
-        text = f"{self.source} gives the currency {codes}"
-        if booked is None:
-            text += f". Pass `--currency ={self.code}` to open the accounts in that currency"
-            return RowFinding(row, text)
-        text += f", but the row is read as {booked}. "
-        if self.is_fee:
-            text += "Convert the fees in the file, or omit their rows with `--skip-rows ROWS`"
-        elif not self.is_certain:
-            text += (
-                "Import such amounts into an account in their currency with `--currency =CODE`, or "
-                "omit their rows with `--skip-rows ROWS`"
-            )
-        elif self.selecting_columns:
-            where = f"--where {self.column_number}="
-            option = f"{where}{booked} {where}" if self.column_number else "--skip-rows ROWS"
-            text += (
-                f"`--where currency={booked}` selects each row with {booked} in "
-                f"{self.selecting_columns}, so omit such rows with `{option}`"
-            )
-        else:
-            text += (
-                f"Omit such rows with `--currency ={booked} --where currency={booked}`, or import "
-                f"them into an account in {self.code} with `--currency ={self.code} --where "
-                f"currency={self.code}`"
-            )
-        if self.answer:
-            text += f". If the amounts are in {booked}, pass `{self.answer}`"
-        return RowFinding(row, text)
 
 
 class CurrencyColumns:
@@ -143,26 +115,22 @@ class CurrencyColumns:
         if sum(role != "fee" for role in self.amount_roles.values()) < len(_SIDES):
             pair = self._pair([at for at in coded if at not in self.originals])
             self.amount_roles = pair | self.amount_roles
-        exact = (at for at, name in enumerate(names) if typed_name(name) == "currency")
-        self.separate_at = next((at for at in exact if at not in self.amount_roles), None)
-        """The column with the name `Currency`, unless it belongs to one of the amounts."""
         has_unit = any(
             unit and unit.is_certain for role, unit in self._units.items() if role != "fee"
         )
         self._unexplained = [
             at
-            for at in coded
+            for at in free
+            if at in coded or usual_role(names[at]) == "currency"
             if at not in self.amount_roles and at != roles.get("currency")
             if not has_unit or usual_role(names[at]) == "currency"
         ]
         self.billing_columns = [
             at
             for at in self._unexplained
-            if self.is_per_amount and self._cells(at) and at not in self.originals
+            if self.is_per_amount and self._cells(at) and at in coded and at not in self.originals
         ]
         """The columns, such as `Ccy`, that may have the currency to which amounts are converted."""
-        selecting = self.billing_columns if self.separate_at is None else [self.separate_at]
-        self._selecting_columns = " or ".join(map(self._source, selecting))
 
     @property
     def is_per_amount(self) -> bool:
@@ -170,12 +138,6 @@ class CurrencyColumns:
         units = {self._units[role] for role in _SIDES if self._units.get(role)}
         has_column = any(role != "fee" for role in self.amount_roles.values())
         return has_column or len({unit.code for unit in units if unit}) > 1
-
-    def ignoring(self, at: int) -> str:
-        """Return the option that ignores a column."""
-        name = self._names[at]
-        is_usable = name.isprintable() and "," not in name
-        return f"--ignore-columns {shlex.quote(name) if is_usable else at + 1}"
 
     def is_original(self, at: int | None) -> bool:
         """Return whether a column may have the currency of a payment before its conversion."""
@@ -188,15 +150,6 @@ class CurrencyColumns:
         if len({tuple(self.codes(cells)) for cells in confirmed} - {()}) > 1:
             self._is_converted = True
 
-    def unknown_mix(self, rows: Sequence[list[str]]) -> tuple[int, list[str]] | None:
-        """Return a column of booked currencies that has several values, including unknown text."""
-        for at, role in self.amount_roles.items():
-            texts = (cells[at].strip(" -") for cells in rows if _size(cells[self._amounts[role]]))
-            values = sorted({_code(text) or text.upper() for text in texts} - {""})
-            if len(values) > 1 and not all(map(_code, values)):
-                return at, values
-        return None
-
     def codes(self, cells: list[str]) -> list[str]:
         """Return the different currencies that a row certainly states for its amount."""
         stated = (found for role in self._amounts for found in self._stated_for(role, cells))
@@ -206,19 +159,16 @@ class CurrencyColumns:
     def stated(self, cells: list[str]) -> Iterator[StatedCurrency]:
         """Yield the currencies that a row states or may state for its amount and its fee."""
         for role in self._amounts:
-            for found in self._stated_for(role, cells):
-                yield found._replace(selecting_columns=self._selecting_columns)
+            yield from self._stated_for(role, cells)
         for at in self._unexplained:
+            code = None if cells[at].istitle() else currency_code(cells[at])  # `Bob` is a name.
             if at in self._named:
-                code = _code_or_number(cells[at])
-            else:  # `Bob` is a name, not the boliviano.
-                code = None if cells[at].istitle() else currency_code(cells[at])
+                code = _stated_code(cells[at])
             if code and not any(
                 self._differs(other, cells) for other in self.originals.get(at, ())
             ):
-                yield StatedCurrency(
-                    code, self._source(at), is_certain=False, answer=self.ignoring(at)
-                )
+                source = self._source(at)
+                yield StatedCurrency(code, source, is_certain=False, column=at, cell=cells[at])
 
     def _stated_for(self, role: str, cells: list[str]) -> Iterator[StatedCurrency]:
         amount_at = self._amounts[role]
@@ -238,12 +188,12 @@ class CurrencyColumns:
         for at, amount_role in () if self._is_converted else self.amount_roles.items():
             if amount_role == role and (text := cells[at].strip(" -")):
                 yield StatedCurrency(
-                    _code(text) or text.upper()[:_SHOWN_CHARACTERS],
+                    _stated_code(text),
                     self._source(at),
                     is_certain=decides and currency_code(text) is not None,
-                    answer=self.ignoring(at),
                     is_fee=is_fee,
-                    column_number=at + 1,
+                    column=at,
+                    cell=text,
                 )
 
     def _unit(self, at: int) -> StatedCurrency | None:
@@ -351,8 +301,14 @@ def _code(cell: str) -> str | None:
 
 
 def _code_or_number(cell: str) -> str | None:
-    """Also accept the numbers of ISO 4217, such as 840. They are reported as unknown text."""
+    """Also accept a number of ISO 4217, such as 840."""
     return cell.strip() if _NUMERIC_CODE.fullmatch(cell) else _code(cell)
+
+
+def _stated_code(cell: str) -> str:
+    """Return the code in a cell that is known to hold a currency, or else the cell's text."""
+    text = cell.strip(" -")
+    return _code(text) or _NUMBERS.get(text) or text.upper()[:_SHOWN_CHARACTERS]
 
 
 def _size(cell: str) -> Decimal | None:

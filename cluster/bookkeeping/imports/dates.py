@@ -88,6 +88,13 @@ def split_date(cell: str) -> WrittenDate | None:
     return WrittenDate(valid, time or "") if valid else None
 
 
+@lru_cache(maxsize=4096)
+def label_of(cell: str) -> str:
+    """Return the words of a cell without numbers and months, which differ between statements."""
+    words = (word for word in cell.split() if not any(map(str.isdigit, word)) and fold(word))
+    return " ".join(word for word in words if len(fold(word)) < len("May") or not _month(word))
+
+
 class DateColumn:
     """Determines the order of a date column from all its cells, and then reads the cells."""
 

@@ -5,7 +5,7 @@ batches. It uses the HTTP API's decoder, so it rejects exactly the input that a 
 """
 
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, BinaryIO, Final, NamedTuple
 from uuid import UUID
@@ -80,6 +80,14 @@ class ImportEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
     def with_key(self, key: str) -> ImportEntry:
         """Return the entry with the id that is derived from its user and a key."""
         return ImportEntry(self.line, self.with_id(id_of_reference(self.user_id, key)).raw, key)
+
+    def without(self, keys: Container[str]) -> ImportEntry:
+        """Return the entry without some keys of its payload, which must be an object."""
+        new = self.as_new()
+        payload = {key: value for key, value in new.payload.items() if key not in keys}
+        fields = {"user_id": new.user_id, "kind": new.kind, "payload": payload}
+        entry = _read_one(self.line, msgspec.json.encode(fields), None)
+        return ImportEntry(self.line, entry.with_id(self.id_bytes).raw, self.key)
 
     def as_new(self) -> NewTransaction:
         """Return the transaction in the form in which a client submits it."""

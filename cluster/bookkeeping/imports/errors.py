@@ -1,5 +1,6 @@
 """The errors that reading a table can raise, and the findings that it can report."""
 
+from enum import IntEnum
 from typing import NamedTuple
 
 
@@ -20,9 +21,22 @@ class QuestionError(TableError):
         """One possible answer, as options. It is used only to find the remaining questions."""
 
 
-class RowFinding(NamedTuple):
-    """A valid row that may be misread. It stops an import."""
+class Proof(IntEnum):
+    """What confirms the amounts of a table, the weakest first."""
 
-    row: int
+    NONE = 0
+    BALANCES = 1
+    """The file's own balances, which can have a wrong sign, unit or currency like its amounts."""
+    CLOSING_BALANCE = 2
+
+
+class Doubt(NamedTuple):
+    """A question about a table that can be read, but may be misread."""
+
     text: str
-    """The cause, and the options that decide the row."""
+    settled_by: Proof = Proof.BALANCES
+    """The weakest proof that settles the question, or `NONE` if no balance can."""
+
+    def yields_to(self, proof: Proof) -> bool:
+        """Return whether a proof settles the question."""
+        return Proof.NONE < self.settled_by <= proof

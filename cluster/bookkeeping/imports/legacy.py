@@ -90,7 +90,9 @@ class LegacyTable:
         options = self._table.options
         name = self._table.columns.name("amount")
         amount = name if name in self._names and (options.amount or name == "amount") else None
-        reading = _Reading(amount, "," if self._table.mark == "comma" else ".", options.dates)
+        reading = _Reading(
+            amount, "," if self._table.layout.money.mark == "comma" else ".", options.dates
+        )
         rows, series = self._series(self._body() if any(self._names) else (), reading)
         found = await committed(ledger, [series.identifier(0, 1)]) if rows else {}
         return {rows[0]: min(found)} if found else {}
@@ -166,7 +168,8 @@ async def unsplit_rows(ledger: LedgerClient, table: Table) -> dict[int, bytes | 
     """
     if table.split_at is None:
         return {}
-    tried = [table.header.cells[: used_width(table.header.cells)]]
+    header = table.layout.grid.header.cells
+    tried = [header[: used_width(header)]]
     for delimiter in DELIMITERS:
         header_row, names = _header(islice(table.split_at(delimiter), HEADER_SEARCH_ROWS))
         if names and names not in tried:

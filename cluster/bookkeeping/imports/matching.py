@@ -57,7 +57,7 @@ async def match_rows(
     ledger: LedgerClient, table: Table, staging: Staging, *, may_read: bool
 ) -> Matches:
     """Classify the rows of a table as new, already recorded, similar or conflicting."""
-    legacy = LegacyTable(table, table.header.cells, table.body)
+    legacy = LegacyTable(table, table.layout.grid.header.cells, table.layout.grid.body)
     old = await legacy.recorded_rows(ledger)
     if not old and not may_read:
         old = await legacy.first_row(ledger)
@@ -70,7 +70,7 @@ async def match_rows(
     if may_read:
         await _HistoryMatcher(table, staging, old, matches).run(ledger)
     else:
-        await _match_by_receipts(ledger, staging, legacy, old, matches)
+        await _match_by_receipts(ledger, table, staging, legacy, old, matches)
     for number, text_id in ({} if old else await unsplit_rows(ledger, table)).items():
         if number not in matches.known:
             matches.similar[number] = Match(text_id, "this line, imported by version 0.2 as text")
@@ -139,6 +139,7 @@ async def differing(ledger: LedgerClient, entries: Iterable[ImportEntry]) -> set
 
 async def _match_by_receipts(
     ledger: LedgerClient,
+    table: Table,
     staging: Staging,
     legacy: LegacyTable,
     old: Mapping[int, bytes | None],
@@ -153,7 +154,9 @@ async def _match_by_receipts(
             matches.known[row.row] = Match(old.get(row.row, row.entry.id_bytes))
             if row.has_own_id and row.row not in old:
                 own[row.row] = row.entry
-    changed = await differing(ledger, own.values())
+    changed = await differing(ledger, (entry.without(table.unrecorded) for entry in own.values()))
+    if table.unrecorded:  # Version 0.13 recorded all columns.
+        changed = await differing(ledger, (own[line] for line in changed))
     tried: set[bytes] = set()
     for entries in legacy.payloads(set(changed)) if changed else ():
         again = [one.with_id(own[one.line].id_bytes) for one in entries if one.line in changed]
@@ -219,7 +222,9 @@ class _HistoryMatcher:
         for row, values in self._open_rows():
             if (recorded := self._own.get(row.row)) is not None:
                 match, other = recorded
-                is_same = other.cells == values.cells and self._agree(values, other)
+                omitted = self._table.unrecorded.keys() - other.cells.keys()
+                cells = {key: cell for key, cell in values.cells.items() if key not in omitted}
+                is_same = other.cells == cells and self._agree(values, other)
                 (known if is_same else self._matches.conflicts)[row.row] = match
             elif equal := self._take(self._equal.get(_exact_key(values)), values, exact=True):
                 known[row.row] = equal

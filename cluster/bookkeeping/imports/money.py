@@ -59,9 +59,10 @@ class MoneyColumns:
         return self._options.decimal or (next(iter(self._marks)) if len(self._marks) == 1 else None)
 
     @property
-    def marks_credits(self) -> bool:
-        """Whether an amount is explicitly marked as money in or money out, as in `+5` or `5 DR`."""
-        return not self._signs["amount"].isdisjoint({"+", "CR", "DR"})
+    def has_plain_signs(self) -> bool:
+        """Whether only a minus sign gives the direction, so `--unsigned` reverses all signs."""
+        is_single = "amount" in self._columns.roles and "sign" not in self._columns.roles
+        return is_single and self._signs["amount"].isdisjoint({"+", "CR", "DR"})
 
     def amount_cells(self, cells: list[str]) -> list[tuple[str, str]]:
         """Return the role and the cell of each non-empty amount column in a row."""
@@ -131,8 +132,8 @@ class MoneyColumns:
                 raise CellError(
                     f"{self._columns.name('sign')}: {self._columns.value('sign', cells)!r} is "
                     "neither debit nor credit. List the values that mean money out in "
-                    f"`--debit-values A,B` (`{EMPTY_CELL}` matches an empty cell), skip the row "
-                    "with `--skip-rows`, or pass `--sign-column none`"
+                    f"`--debit-values A,B` (`{EMPTY_CELL}` matches an empty cell), or pass "
+                    "`--sign-column none`"
                 )
             total = (EXACT.subtract if self._is_out(side, sign) else EXACT.add)(total, value)
             codes.add(symbol)
@@ -143,7 +144,7 @@ class MoneyColumns:
             raise CellError(f"the row has several currencies: {' and '.join(sorted(codes))}")
         return Amount(total, codes.pop() if codes else None)
 
-    def balance(self, cells: list[str]) -> Decimal | None:
+    def balance(self, cells: list[str], *, is_transaction: bool = True) -> Decimal | None:
         """Return the balance of a row, or None if the row does not state a balance."""
         cell = self._columns.value("balance", cells)
         if split_amount(cell) is None:
@@ -151,7 +152,7 @@ class MoneyColumns:
         value, sign, _ = self._parse("balance", cell)
         is_negative = sign == "DR" or (sign != "CR" and (sign == "-") != self.is_debt)
         value = value.copy_negate() if is_negative and value else value
-        if self.is_balance_before:
+        if self.is_balance_before and is_transaction:
             return EXACT.subtract(EXACT.add(value, self.read(cells).value), self.fee(cells))
         return value
 

@@ -85,15 +85,6 @@ ACCOUNT_NAMES: Final = _words(
     "Kontoname, Kontobezeichnung, Bezeichnung Auftragskonto"
 )
 """The names of a column with the statement's own account. Later names can mean the counterparty."""
-SOURCE_NAMES: Final = _words(
-    "source account, source account number, source account name, from account, funding account,"
-    "Quellkonto"
-)
-"""The names of a column with either the statement's own account or the payer's account."""
-TARGET_NAMES: Final = _words(
-    "destination account, destination account number, destination account name, target account,"
-    "to account, Zielkonto"
-)
 DEBIT_WORDS: Final = frozenset(
     _words("-, d, dr, db, dbit, debit, debet, s, Soll, af, out, outflow, expense, withdrawal, 支出")
 )
@@ -136,6 +127,10 @@ _SUMMARY_LABEL: Final = re.compile(
     r"|kontostand|solde|(gesamt|zwischen|end)?summe|gesamt(betrag)?|totaal|totale|totalt"
     r"|итого|всего|合计|总计|合計)"
 )
+_OPENING: Final = re.compile(
+    r"opening|beginning|starting|previous|brought|balance(forward|bf)|anfang|begin|alter|ancien"
+    r"|ini[tcz]ial|anterior"
+)
 _LABEL_CHARACTERS: Final = 50
 
 
@@ -143,6 +138,15 @@ def summary_labels(cells: list[str]) -> dict[str, str]:
     """Return the cells that label a row as a summary, keyed by `balance` or `total`."""
     short = (cell for cell in cells if len(cell) <= _LABEL_CHARACTERS)
     return {kind: cell.strip() for cell in short if (kind := _label_kind(cell))}
+
+
+def balance_side(cells: list[str]) -> str | None:
+    """Return `opening`, `closing` or `unknown` if a row has the label of a balance."""
+    labels = {kind: fold(cell) for kind, cell in summary_labels(cells).items()}
+    label = labels.get("balance") or labels.get("total", "")
+    if "balance" in labels and not re.search("tages|dia$", label):  # Not the balance of one day.
+        return "opening" if _OPENING.search(label) else "closing"
+    return "unknown" if re.search("balance|saldo|kontostand|solde", label) else None
 
 
 @lru_cache(maxsize=4096)

@@ -7,6 +7,7 @@ decimal = "comma"
 """
 
 import codecs
+import re
 from pathlib import Path
 from typing import Annotated, ClassVar, Final, Literal
 
@@ -21,6 +22,10 @@ NO_COLUMN: Final = "none"
 """The option value that leaves a role unassigned."""
 EMPTY_CELL: Final = "empty"
 """The value in `--debit-values` that matches an empty cell."""
+HIDDEN: Final = "hidden"
+"""Stands for the hidden rows of a sheet in `--skip-rows` and `--keep-rows`."""
+ASSUMED_ENCODING: Final = "L1"
+"""Latin-1 decodes any file, and so reveals the other questions about a file without an encoding."""
 
 type DecimalMark = Literal["comma", "point"]
 type Dates = Literal["day-first", "month-first", "year-first", "as-written"]
@@ -31,6 +36,8 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
     moves_money: ClassVar[bool] = False
     """Whether an open question about the amounts stops the import, rather than being a warning."""
+    is_import: ClassVar[bool] = False
+    """Whether the rows are recorded as transfers, so that a statement needs a closing balance."""
     is_undo: ClassVar[bool] = False
     reads_yen: ClassVar[bool] = True
     """Whether a backslash in a Shift JIS file is the yen sign."""
@@ -48,6 +55,8 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     reference: str | None = None
     balance: str | None = None
     status: str | None = None
+    closing_balance: str | None = None
+    metadata_columns: str | None = None
     ignore_columns: str | None = None
     id_from: str | None = None
     """The field that identifies a transaction, such as an invoice number."""
@@ -64,6 +73,8 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     sheet: str | None = None
     bank_account: str | None = None
     header_row: Annotated[int, msgspec.Meta(ge=0, le=1000)] | None = None
+    extra_cells: Literal["join"] | None = None
+    balance_rows: tuple[str, ...] | None = None
     skip_rows: str | None = None
     keep_rows: str | None = None
     new_rows: str | None = None
@@ -109,8 +120,14 @@ class TransferOptions(FileOptions, frozen=True, kw_only=True):
     fee_account: str | None = None
 
 
+class RecordingOptions(TransferOptions, frozen=True, kw_only=True):
+    """How to read transfers that are recorded, rather than reconciled."""
+
+    is_import: ClassVar[bool] = True
+
+
 class UndoOptions(TransferOptions, frozen=True, kw_only=True):
-    """How to read transfers for `--undo`, which ignores the questions of the review.
+    """How to read transfers for `--undo`, which ignores the questions about a table.
 
     The version that imported the file may not have asked them. A wrong reading reverses nothing.
     """
@@ -129,11 +146,16 @@ def file_options[Options: FileOptions](
 ) -> Options:
     """Merge command-line flags over the settings of a mapping file. Raises ConfigError."""
     saved = shape() if mapping is None else _convert(read_toml(mapping), mapping, shape)
+    for name in () if shape.is_undo else ("skip_rows", "keep_rows", "new_rows", "closing_balance"):
+        if re.search("[0-9]", getattr(saved, name) or ""):
+            detail = f"this value is right for only one file. Pass it as {saved.flag(name)}"
+            raise ConfigError(file=mapping or Path(), key=name, detail=detail)
     keys = dict(zip(shape.__struct_fields__, shape.__struct_encode_fields__, strict=True))
+    repeated = {"where", "balance_rows"}
     # An empty flag leaves the mapping file's setting in place. Without a mapping file, the empty
     # value is kept so that the reader rejects it.
     given = {
-        keys[name]: ",".join(value) if isinstance(value, list) and name != "where" else value
+        keys[name]: ",".join(value) if isinstance(value, list) and name not in repeated else value
         for name, value in flags.items()
         if value is not None and (value != "" or mapping is None)
     }

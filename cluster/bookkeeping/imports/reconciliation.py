@@ -5,7 +5,7 @@ replaces it: one transfer records the earlier opening balance, and another cance
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Final, NamedTuple
@@ -41,6 +41,7 @@ class History:
     """The other account of the latest opening balance."""
     has_earlier: bool = False
     """Whether the account has entries before the first day."""
+    has_later: bool = False
     oldest: StatementRow | None = None
     """The first entry from the first day on, other than an opening balance."""
 
@@ -62,6 +63,7 @@ class History:
     async def _add(self, ledger: LedgerClient, name: str, entry: StatementRow) -> None:
         if self.last is not None and entry.date > self.last:
             self.later = EXACT.add(self.later, entry.amount)
+            self.has_later = True
         if not _is_in_effect(entry):
             return
         if (entry.memo or "").startswith(OPENING_MEMO):
@@ -101,7 +103,7 @@ class Reconciliation:
     source: str | None
     """The account of `--opening-from`."""
 
-    def plan(self, periods: list[Period]) -> Plan:
+    def plan(self, periods: Sequence[Period]) -> Plan:
         """Return the plan for the period that fits the account. Raises TableError."""
         new = exact_sum(row.amount for row, is_new in self.rows() if is_new)
         expected = EXACT.add(self.history.balance, new)
@@ -126,8 +128,8 @@ class Reconciliation:
         if day := self._later_opening():
             raise TableError(
                 f"the file has rows from before {day}, which the opening balance of {self.name} "
-                "already includes. To move the opening balance back, import a statement with a "
-                "running balance and pass `--opening-from ACCOUNT`"
+                "already includes. To move the opening balance back, import a statement with "
+                "its balances and pass `--opening-from ACCOUNT`"
             )
         return Plan([], [], expected)
 
@@ -156,11 +158,12 @@ class Reconciliation:
         cancelled = (amount for day, amount in replaced.items() if day <= (history.last or day))
         moved = EXACT.subtract(EXACT.add(expected, added), exact_sum(cancelled))
         if not (can_open and self._ends_with(closing, moved)):
+            difference = EXACT.subtract(expected, closing).copy_abs()
             raise TableError(
                 f"the file ends with a balance of {closing:f}, but {self.name} would have "
-                f"{expected:f}. Import the missing periods first, or correct the account. If it "
-                f"lacks its opening balance, use `bitnexus transfer --memo {OPENING_MEMO!r} --date "
-                "DATE`"
+                f"{expected:f}. The difference is {difference:f}. "
+                "Import the missing periods first, or correct the account. If it lacks its opening "
+                f"balance, use `bitnexus transfer --memo {OPENING_MEMO!r} --date DATE`"
             )
         self._check_unmarked_opening(closing)
         if self.source is None:

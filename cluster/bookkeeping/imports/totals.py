@@ -2,20 +2,26 @@
 
 from collections import defaultdict
 from decimal import Decimal
-from typing import Final
 
+from bitnexus.cluster.bookkeeping.imports.checking import Balances
+from bitnexus.cluster.bookkeeping.imports.options import NO_COLUMN, FileOptions
 from bitnexus.node.protocol.amounts import EXACT
-
-BALANCES_MATCH: Final = "the file's balances match its amounts"
-ONE_BALANCE: Final = "not run, because the file has only one balance"
 
 
 class Totals:
     """The money in and the money out of a file's rows, per currency."""
 
-    def __init__(self) -> None:
-        self.closing = "not stated in the file"
-        self.check = "not run, because the file has no running balance"
+    def __init__(self, balances: Balances, options: FileOptions) -> None:
+        periods = balances.periods
+        self.closing = f"{periods[0].closing:f}" if periods else "not stated in the file"
+        if options.balance == NO_COLUMN and not periods:
+            self.check = "not run, because it is turned off"
+        elif balances.mismatch or balances.invalid_row:
+            self.check = "failed"
+        elif balances.is_confirmed:
+            self.check = "the file's balances match its amounts"
+        else:
+            self.check = f"not run, because the file has {'only one' if periods else 'no'} balance"
         self._sums: defaultdict[str, list[Decimal]] = defaultdict(lambda: [Decimal(0)] * 2)
 
     def add(self, amount: Decimal, currency: str | None) -> None:

@@ -77,6 +77,8 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
     """Whether `memo` replaces an empty cell. Version 0.9 and earlier read no memo for the row."""
     reference: str | None = None
     metadata: dict[str, str] | None = None
+    details: dict[str, str] | None = None
+    """The other cells, which are matched with references but are not recorded."""
     fee: Decimal = Decimal(0)
     """What `fee_account` receives from `other`, in addition to `amount`."""
     fee_account: str | None = None
@@ -177,13 +179,17 @@ _ROW_DECODER: Final = msgspec.msgpack.Decoder(Row)
 def staged_record(table: Table, record: Record, fee_account: str | None = None) -> Record:
     """Replace a record's payload with the fields of a `Row`.
 
-    The other columns become metadata. The balance and the ignored columns are omitted, because
-    both parties can read metadata.
+    Only the listed columns become metadata, because both parties can read it and it is permanent.
     """
     payload, columns = record.payload, table.columns
-    omitted = {*ROLE_KEYS, *table.ignored_keys, *map(columns.name, (*_SHOWN_ROLES, "balance"))}
-    metadata = {name: cell for name, cell in payload.items() if cell and name not in omitted}
-    fields = {name: payload[name] for name in ROLE_KEYS if payload.get(name)}
+    ignored = {key for key, at in table.unrecorded.items() if at in columns.ignored}
+    omitted = {*ROLE_KEYS, *ignored, *map(columns.name, (*_SHOWN_ROLES, "balance"))}
+    details = {name: cell for name, cell in payload.items() if cell and name not in omitted}
+    metadata = {name: cell for name, cell in details.items() if name not in table.unrecorded}
+    private = {"memo", "reference"} & ignored
+    fields = {
+        name: payload[name] for name in ROLE_KEYS if payload.get(name) and name not in private
+    }
     texts = (record.cells[at].strip() for at in columns.fallback_memos)
     if not fields.get("memo", "").strip() and (text := next(filter(None, texts), None)):
         memo = text.encode()[:MAX_MEMO_BYTES].decode(errors="ignore")
@@ -192,7 +198,7 @@ def staged_record(table: Table, record: Record, fee_account: str | None = None) 
         fields.pop("date", None)
     if record.id_day not in {None, record.day}:
         fields["is_redated"] = True
-    fields |= {"account": record.user, "other": record.kind}
+    fields |= {"account": record.user, "other": record.kind, "details": details or None}
     if record.fee and fee_account not in {None, record.kind}:
         fields |= {"fee": f"{record.fee:f}", "fee_account": fee_account}
     return record._replace(kind="transfer", payload={**fields, "metadata": metadata or None})

@@ -6,7 +6,7 @@ Each transfer therefore has a mark in its metadata, which is a digest of its imp
 
 import hashlib
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import cached_property
@@ -102,7 +102,7 @@ class Imported:
         account: str,
         first_day: str | None,
         source: str | None,
-        periods: list[Period],
+        periods: Sequence[Period],
     ) -> None:
         """Look up the opening balance, and the cancellations that depend on it.
 

@@ -242,7 +242,7 @@ def bank_line(row: Row, page: Statement) -> Item:
     amount = units(row.amount, page.decimals, f"row {row.line}:")
     # A fallback memo is among the details. As the memo, it would change the keys of saved reports.
     memo, fallback = (None, row.memo) if row.has_fallback_memo else (row.memo, None)
-    texts = row.reference or "", memo or "", tuple((row.metadata or {}).values())
+    texts = row.reference or "", memo or "", tuple((row.details or {}).values())
     day = day_of(row.date or "")
     return Item(day, amount, *texts, row.line, fee=row.fee, fallback_memo=fallback)
 

@@ -18,9 +18,6 @@ from bitnexus.node.system.files.text import TextFileError
 from bitnexus.node.system.printable import printable
 
 SHOWN_FAULTS: Final = 20
-_ENCODING_ADVICE: Final = (
-    ". Pass `--encoding NAME`, such as cp1252 for Western Europe or cp932 for Japan."
-)
 
 
 @contextmanager
@@ -29,8 +26,7 @@ def reading(file: Path) -> Iterator[None]:
     try:
         yield
     except (TableError, TextFileError) as error:
-        advice = _ENCODING_ADVICE if getattr(error, "is_encoding", False) else ""
-        raise CommandError(f"{file}: {error}{advice}", ExitCode.INPUT) from error
+        raise CommandError(f"{file}: {error}", ExitCode.INPUT) from error
 
 
 @dataclass(slots=True)

@@ -18,6 +18,7 @@ from bitnexus.cluster.bookkeeping.imports.matching import (
     payload_text,
 )
 from bitnexus.cluster.bookkeeping.imports.preview import Preview
+from bitnexus.cluster.bookkeeping.imports.questions import joined, other_questions
 from bitnexus.cluster.bookkeeping.imports.staging import StagedRow, Staging
 from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
 from bitnexus.cluster.bookkeeping.recording.report import (
@@ -69,10 +70,8 @@ class TableImport:
                 islice(self.staging.load(_counting(self._outcomes(), move)), SHOWN_FAULTS + 1)
             )
         if faults:
-            report.refuse(faults, ExitCode.INPUT)
+            report.refuse(faults, ExitCode.INPUT, other_questions(table))
         report.note_rows(list(self.staging.skipped), "skipped")
-        for warning in table.warnings:
-            warn(warning)
 
     @property
     def new_count(self) -> int:
@@ -88,14 +87,35 @@ class TableImport:
         await self._choose_copy(ledger, matches)
         self.matches, self._is_compared = matches, True
         self._resolve()
+        if self.new_count:
+            self.ask()
         if not may_read and self.new_count and self.staging.derived_count:
             warn(
                 "without the right to read histories, rows are recognized only by their ids. "
                 "A row that was edited after an earlier import counts as new."
             )
 
+    def ask(self) -> None:
+        """Raise CommandError if a question is open. Rows that are all recorded need no answers."""
+        if questions := self._questions():
+            detail = f"{joined(questions)} Nothing was recorded."
+            raise CommandError(f"{self._report.file}: {detail}", ExitCode.INPUT)
+
+    def _questions(self) -> list[str]:
+        """A record consists of its columns, so none is omitted unless the user lists it."""
+        columns = self._table.columns
+        unlisted = [at for at in self._table.unrecorded.values() if at not in columns.ignored]
+        names = shlex.quote(",".join(map(columns.selector, unlisted)))
+        text = (
+            f"Recorded columns cannot be erased. List the columns to record in `--metadata-columns "
+            f"{names}`, and private columns in `--ignore-columns A,B`."
+        )
+        return [text] if unlisted else []
+
     def preview(self, error: CommandError | None) -> None:
         """Show what the import would record after `compare`, and raise the error of that step."""
+        if not self._is_compared and lists_rows(error):
+            self.ask()
         if self._report.as_json:
             for entry in self._new_entries() if lists_rows(error) else ():
                 write_json(self._document(entry))
@@ -112,10 +132,10 @@ class TableImport:
 
     def show_totals(self) -> None:
         """Print the open questions and the summary of a table with amounts, on stderr."""
-        for doubt in self._table.doubts:
-            warn(doubt)
+        for warning in self._table.warnings():
+            warn(warning)
         if self._table.columns.has_amount:
-            sys.stderr.writelines(f"{line}\n" for line in self._table.totals.lines())
+            sys.stderr.writelines(f"{line}\n" for line in self._table.totals().lines())
 
     def _roles(self) -> list[tuple[str, str]]:
         return self._table.describe()
@@ -185,8 +205,11 @@ class TableImport:
         return f"{counts}, {len(self.staging.skipped):,} skipped"
 
     def _new_entries(self) -> Iterator[Entry]:
-        known = self.matches.known
-        return (row.entry for row in self.staging.rows(self._copy) if row.row not in known)
+        known, omitted = self.matches.known, self._table.unrecorded
+        entries = (row.entry for row in self.staging.rows(self._copy) if row.row not in known)
+        if omitted and not self._table.options.moves_money:
+            return (entry.without(omitted) for entry in entries)
+        return entries
 
     async def _choose_copy(self, ledger: LedgerClient, matches: Matches) -> None:
         """Select the set of row ids to use. Each completed `--again` import has its own set."""
@@ -214,7 +237,7 @@ class TableImport:
         request, matches = self._request, self.matches
         is_undated = not self._table.is_dated and self._table.options.id_from is None
         weak = sorted(row for row, match in matches.similar.items() if match.is_weak)
-        for row in filter(self._table.is_declared, weak):
+        for row in (row for row in weak if row in self._table.new_rows):
             del matches.similar[row]
         weak = [row for row in weak if row in matches.similar]
         if weak and not (request.similar == "record" or request.again):
@@ -261,9 +284,9 @@ class TableImport:
     def _row_advice(self, rows: list[int]) -> str:
         """Return the options that record or omit the rows that may be recorded already."""
         listed = ",".join(map(str, rows))
-        # The option replaces the value in a mapping file, so the advice repeats the given rows.
         skipped = shlex.quote(",".join(filter(None, [self._table.options.skip_rows, listed])))
-        if self._table.periods:  # The file's balances include the omitted rows.
+        if self._table.balances.is_running or self._table.balances.has_opening:
+            # The file's balances include the omitted rows.
             skipped += " --balance none"
         return f"`--new-rows {listed}` records these rows, and `--skip-rows {skipped}` omits them."
 

@@ -6,16 +6,17 @@ from contextlib import suppress
 from decimal import Decimal
 from functools import cached_property, partial
 from itertools import chain, groupby, islice
-from typing import BinaryIO, Final, Protocol
+from typing import BinaryIO, Final, NoReturn, Protocol
 from uuid import UUID
 
 import msgspec
 
 from bitnexus.cluster.bookkeeping.imports.accounts import NO_CURRENCY, ImportAccounts
-from bitnexus.cluster.bookkeeping.imports.balances import exact_sum
+from bitnexus.cluster.bookkeeping.imports.balances import Period, exact_sum, rounded, total_of
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, TableError
+from bitnexus.cluster.bookkeeping.imports.explanations import explain_difference
 from bitnexus.cluster.bookkeeping.imports.former import misdated_rows
 from bitnexus.cluster.bookkeeping.imports.kept_ids import IdColumn, may_use_id
 from bitnexus.cluster.bookkeeping.imports.lookups import Rights, read_rights
@@ -29,6 +30,7 @@ from bitnexus.cluster.bookkeeping.imports.totals import Totals
 from bitnexus.cluster.bookkeeping.imports.transfer_matching import DECLINED, TransferMatcher
 from bitnexus.cluster.bookkeeping.imports.transfer_recording import TransferRecorder
 from bitnexus.cluster.bookkeeping.imports.transfers import (
+    OPENING_MEMO,
     Attempt,
     PostedEntries,
     Row,
@@ -38,7 +40,7 @@ from bitnexus.cluster.bookkeeping.imports.transfers import (
 )
 from bitnexus.cluster.bookkeeping.imports.undo import Imported, import_mark
 from bitnexus.cluster.bookkeeping.reconcile.duplicates import find_duplicates
-from bitnexus.cluster.bookkeeping.recording.report import ImportReport, Summary, reading
+from bitnexus.cluster.bookkeeping.recording.report import ImportReport, Summary
 from bitnexus.cluster.bookkeeping.recording.table_import import ImportOptions, TableImport
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import counted, print_line, progress_bar, write_json
@@ -92,8 +94,8 @@ class TransferImport(TableImport):
         self._fee_account = options.fee_account
         self._scratch = scratch
         self._is_scoped = False
-        self._metadata_keys: dict[str, str] = {}
-        """Each key that a row has in its metadata, with a value."""
+        self._details: dict[str, str] = {}
+        """Each column without a role that a row fills, with a value."""
         self._days: set[str] = set()
         self._is_descending = True
         """Whether no row has a later date than the row above it."""
@@ -111,7 +113,10 @@ class TransferImport(TableImport):
         if options.fee_account is not None and "fee" not in table.columns.roles:
             detail = "--fee-account needs a column of fees. Pass `--fee COLUMN`"
             raise CommandError(f"{report.file}: {detail}", ExitCode.INPUT)
-        if options.counter_account is not None and tuple(table.header.cells) == BOOKING_COLUMNS:
+        if (
+            options.counter_account is not None
+            and tuple(table.layout.grid.header.cells) == BOOKING_COLUMNS
+        ):
             detail = "the column `book` names each row's counter-account"
             advice = "Pass `--from book` instead of `--counter-account`"
             raise CommandError(f"{report.file}: {detail}. {advice}", ExitCode.USAGE)
@@ -151,7 +156,11 @@ class TransferImport(TableImport):
         )
         await self._choose_copy(ledger, matches)
         self.matches, self._is_compared = matches, True
-        if self._statement_of in existing and self._days and self.new_count:
+        if self.new_count > len(matches.similar | matches.conflicts):
+            self.ask()
+        await self._read_history(ledger, is_readable=self._statement_of in existing)
+        is_settled = self._settle_by_balance()
+        if self._statement_of in existing and self._days and self.new_count and not is_settled:
             await self._check_duplicates(ledger, self._statement_of)
         self._resolve()
         for line in list(self.declined):
@@ -159,7 +168,9 @@ class TransferImport(TableImport):
                 del self.declined[line]  # a similar transfer stands in for it
             elif self._wanted.retry_declined:
                 matches.known.pop(line, None)
-        await self._reconcile(ledger, posted, is_readable=self._statement_of in existing)
+        if self.new_count or self._table.options.closing_balance:
+            self.ask()
+        self._reconcile(posted)
         self._check_ids_are_kept()
         for name in self._accounts.missing if self._wanted.dry_run else ():
             self._report.note(f"would open {self._new_account_text(name)}")
@@ -200,7 +211,7 @@ class TransferImport(TableImport):
         # Until the rows are recorded, the account may lack the funds for this step.
         for row in self._plan.after if self._plan else ():
             await self._recorder.record_opening(ledger, row, None)
-        if self._statement_of and self._history and self._plan and self._table.periods:
+        if self._statement_of and self._history and self._plan and self._table.balances.periods:
             account = await ledger.account(self._statement_of, at=self._history.last, by="date")
             lacking = exact_sum(row.amount for row in self._rows() if row.line in self.declined)
             self._drift = EXACT.subtract(EXACT.add(account.balance, lacking), self._plan.closing)
@@ -217,10 +228,10 @@ class TransferImport(TableImport):
         imported = Imported(self._mark, self._restated, self._copy, self.staging.count)
         await imported.find_rows(ledger, lambda: self._rows(self._copy))
         day, source = min(self._days, default=None), self._wanted.opening_from
-        if self._statement_of is not None and (source or self._table.periods):
+        if self._statement_of is not None and (source or self._table.balances.periods):
             with suppress(NotFoundError):
                 await imported.find_openings(
-                    ledger, self._statement_of, day, source, self._table.periods
+                    ledger, self._statement_of, day, source, self._table.balances.periods
                 )
         return imported
 
@@ -272,8 +283,10 @@ class TransferImport(TableImport):
     def _is_confirmed(self) -> bool:
         """Whether the rows connect two balances, neither of which was computed from the rows."""
         plan, history = self._plan, self._history
-        if self._table.is_confirmed or not (plan and history and self._table.periods):
-            return self._table.is_confirmed
+        if self._table.balances.is_confirmed or not (
+            plan and history and self._table.balances.periods
+        ):
+            return self._table.balances.is_confirmed
         if plan.before or self._mark in history.marks:
             return False
         if not (history.marks and self.matches.known):
@@ -294,11 +307,13 @@ class TransferImport(TableImport):
         first, last = self._ends
         if self._statement_of is None:
             return first > last and self._is_descending
-        return first > last or (first == last and self._table.direction < 0)
+        return first > last or (first == last and self._table.balances.direction < 0)
 
     def _oldest_first(self) -> Iterator[StagedRow]:
         rows = self.staging.rows(self._copy, is_reversed=self._is_newest_first)
-        if self._is_newest_first and self._table.direction > 0:  # Only the days are reversed.
+        if (
+            self._is_newest_first and self._table.balances.direction > 0
+        ):  # Only the days are reversed.
             days = groupby(rows, lambda one: Row.of(one.entry).date)
             return chain.from_iterable(reversed(list(day)) for _, day in days)
         return rows
@@ -321,7 +336,7 @@ class TransferImport(TableImport):
                 staged.payload["id"] = identifier
         except (CellError, InvalidTransactionError) as error:
             return Fault(record.row, str(error))
-        self._metadata_keys |= row.metadata or {}
+        self._details |= row.details or {}
         if row.date:
             self._days.add(row.date)
             self._is_descending &= row.date <= (self._ends[1] or row.date)
@@ -359,6 +374,12 @@ class TransferImport(TableImport):
                 ExitCode.INPUT,
             )
 
+    def _questions(self) -> list[str]:
+        questions = self._table.questions(self._accounts.currencies.get)
+        if questions and self._statement_of in self._accounts.missing:
+            questions += self._new_account_advice()
+        return questions
+
     def _conflict_advice(self) -> str:
         if self._matcher.spent_ids.isdisjoint(self.matches.conflicts):
             return super()._conflict_advice()
@@ -388,10 +409,11 @@ class TransferImport(TableImport):
     def _roles(self) -> list[tuple[str, str]]:
         names = {"to": "account", "from": "counter-account"} if self._statement_of else {}
         roles = {names.get(role, role): column for role, column in super()._roles()}
-        if self._metadata_keys:
-            keys = ", ".join(map(repr, self._metadata_keys))
-            advice = "" if "format" in roles else ", so list private columns in --ignore-columns"
-            roles["metadata"] = f"{keys}. Metadata cannot be erased{advice}"
+        unrecorded = self._table.unrecorded
+        if keys := ", ".join(repr(key) for key in self._details if key not in unrecorded):
+            roles["metadata"] = f"{keys}. Metadata cannot be erased"
+        if keys := ", ".join(repr(key) for key in self._details if key in unrecorded):
+            roles["not recorded"] = f"{keys}. To record a column, list it in --metadata-columns"
         return list(roles.items())
 
     def _check_rights(self, rights: Rights, rows: Iterable[Row]) -> None:
@@ -418,7 +440,8 @@ class TransferImport(TableImport):
             shown = ", ".join(map(self._with_first_row, self._accounts.missing[:_SHOWN_ACCOUNTS]))
             detail = f"the ledger lacks {counted(len(self._accounts.missing), 'account')}: {shown}"
             advice = "nothing was recorded. Check the names, or pass `--open-accounts`."
-            advice += self._new_account_advice() * (self._statement_of in self._accounts.missing)
+            if self._statement_of in self._accounts.missing:
+                advice = " ".join([advice, *self._new_account_advice(), *self._table.questions()])
             raise CommandError(f"{self._report.file}: {detail}; {advice}", ExitCode.NOT_FOUND)
         if self._accounts.missing and self._statement_of is None and self._wanted.floor is None:
             shown = ", ".join(map(repr, self._accounts.missing[:_SHOWN_ACCOUNTS]))
@@ -438,8 +461,8 @@ class TransferImport(TableImport):
             raise CommandError(f"{detail}. Pass `--floor 0`.", ExitCode.NOT_ALLOWED)
         misfits = ((row.line, self._accounts.misfit(row)) for row in self._rows())
         faults = [Fault(line, detail) for line, detail in misfits if detail]
-        with reading(self._report.file):  # This advice names the currency that the file states.
-            self._table.check_currencies(self._accounts.currencies.get)
+        if faults or self._accounts.missing:
+            self.ask()
         if faults:
             self._report.refuse(faults, ExitCode.INPUT)
         for name in self._accounts.missing:  # validate each account before the first is opened
@@ -460,14 +483,15 @@ class TransferImport(TableImport):
                     return f"{account!r} in row {row.line}"
         return repr(account)
 
-    def _new_account_advice(self) -> str:
-        """Return the other options that a statement needs if its account is new."""
-        advice, periods = "", self._table.periods
-        if not any(row.currency for row in self._rows()):
-            advice += " The file has no currency, so also pass `--currency =EUR` or another code."
-        if periods and periods[0].opening and self._wanted.opening_from is None:
-            advice += " Also pass `--opening-from ACCOUNT` to record the file's opening balance."
-        return advice
+    def _new_account_advice(self) -> Iterator[str]:
+        """Yield the other options that a statement needs if its account is new."""
+        balances = self._table.balances
+        if not any(row.currency for row in self._table.movements):
+            yield "The file has no currency, so pass the account's as `--currency =CODE`."
+        can_open = balances.is_confirmed or not self._table.needs_balances
+        opening = balances.periods[0].opening if balances.periods and can_open else None
+        if opening and self._wanted.opening_from is None:
+            yield "Pass `--opening-from ACCOUNT` to record the file's opening balance."
 
     async def _keep_recorded_dates(self, ledger: LedgerClient) -> None:
         """If rows are recorded on another day, use that day for the period."""
@@ -502,7 +526,7 @@ class TransferImport(TableImport):
             return
         known = matches.known | matches.conflicts | (matches.similar if wanted.similar else {})
         found = await find_duplicates(ledger, account, self._rows(), self._days, known)
-        faults = [fault for fault in found if not self._table.is_declared(fault.line)]
+        faults = [fault for fault in found if fault.line not in self._table.new_rows]
         if all(fault.line in matches.similar for fault in faults):
             return  # `_resolve` reports these rows.
         advice = (
@@ -526,46 +550,93 @@ class TransferImport(TableImport):
         if self._copy:  # the declines of an earlier copy no longer count
             await self._matcher.match_copy(ledger, matches, self._copy)
 
-    async def _reconcile(
-        self, ledger: LedgerClient, posted: PostedEntries, *, is_readable: bool
-    ) -> None:
+    async def _read_history(self, ledger: LedgerClient, *, is_readable: bool) -> None:
+        name = self._statement_of
+        if name is not None and (is_readable or name in self._accounts.missing):
+            days = min(self._days, default=None), max(self._days, default=None)
+            self._history = History(*days, DECIMALS.get(self._accounts.currencies[name]) or 0)
+            if is_readable:
+                await self._history.read(ledger, name)
+
+    def _reached(self, history: History) -> Decimal:
+        """Return the account's balance on the last day, once all open rows are recorded."""
+        known = self.matches.known
+        rows = (row for row in self._rows() if known.get(row.line, DECLINED) == DECLINED)
+        return EXACT.add(history.balance, exact_sum(row.amount for row in rows))
+
+    def _settle_by_balance(self) -> bool:
+        """Decide the possible duplicates by the closing balance. Return whether that succeeds."""
+        history, table, similar = self._history, self._table, self.matches.similar
+        # A later entry could be the same payment, and the closing balance would not show it.
+        if history is None or history.has_later or self.matches.conflicts or self._wanted.again:
+            return False
+        doubted = exact_sum(row.amount for row in self._rows() if row.line in similar)
+        if not (table.needs_balances and table.balances.has_closing) or (similar and not doubted):
+            return False
+        reached = self._reached(history)
+        closings = {rounded(period.closing) for period in table.balances.periods}
+        if rounded(EXACT.subtract(reached, doubted)) in closings:
+            self.matches.known |= similar
+        elif rounded(reached) not in closings:
+            return False
+        similar.clear()
+        return True
+
+    def _reconcile(self, posted: PostedEntries) -> None:
         """Check the statement against the account's history. Raises CommandError."""
-        name, periods, source = self._statement_of, self._table.periods, self._wanted.opening_from
-        is_known = name is not None and (is_readable or name in self._accounts.missing)
-        if source is not None and self.staging.count and not (is_known and periods):
-            detail = (
-                "--opening-from needs a bank statement with a running balance. Omit the option, "
-                "and record any opening balance with `bitnexus transfer`"
+        name, history, source = self._statement_of, self._history, self._wanted.opening_from
+        balances, known = self._table.balances, self.matches.known
+        is_unconfirmed = self._table.needs_balances and not balances.is_confirmed
+        if source is not None and self.staging.count and not (history and balances.periods):
+            self._refuse(
+                "--opening-from needs a bank statement with balances. Omit the option, and record "
+                "any opening balance with `bitnexus transfer`"
             )
-            raise CommandError(f"{self._report.file}: {detail}", ExitCode.INPUT)
-        if name is None or not is_known:
+        if name is None or history is None:
+            if is_unconfirmed and self.new_count:
+                self._refuse(f"the file has no opening balance, and the token cannot read {name}")
             return
-        currency, known = self._accounts.currencies[name], self.matches.known
-        days = min(self._days, default=None), max(self._days, default=None)
-        self._history = history = History(*days, decimals=DECIMALS.get(currency) or 0)
-        if is_readable:
-            await history.read(ledger, name)
 
         def rows() -> Iterator[tuple[Row, bool]]:
             for one in self._oldest_first():
                 yield Row.of(one.entry), known.get(one.row, DECLINED) == DECLINED
 
         unmatched = exact_sum(posted.amounts_on(history.last))
+        allowed = None if is_unconfirmed else source  # A computed opening balance always fits.
         try:
-            self._plan = Reconciliation(name, history, rows, unmatched, source).plan(periods)
+            plan = Reconciliation(name, history, rows, unmatched, allowed).plan(balances.periods)
         except TableError as error:
-            detail = f"{error}; nothing was recorded"
-            raise CommandError(f"{self._report.file}: {detail}", ExitCode.INPUT) from error
-        if self._table.unconfirmed and self._plan.before and not self._plan.after:
-            raise CommandError(f"{self._report.file}: {self._table.unconfirmed}", ExitCode.INPUT)
+            if not (self.new_count or balances.is_running or self._table.options.closing_balance):
+                return  # Version 0.13 imported such a file without checking its balances.
+            is_computed = is_unconfirmed and balances.periods
+            self._refuse(self._difference(name, history) if is_computed else str(error))
+        self._plan, currency = plan, self._accounts.currencies[name]
         for row in self._plan.before:
             self._report.note(f"opening balance: {row.amount:f} {currency} from {row.other}")
         for row in self._plan.after:
             self._report.note(f"opening balance of {row.date}: moved back to {history.first}")
 
+    def _difference(self, name: str, history: History) -> str:
+        """Explain why the account does not reach the closing balance."""
+        table = self._table
+        opening = EXACT.subtract(self._reached(history), total_of(table.movements))
+        period = Period(opening, table.balances.periods[0].closing)
+        doubts = (doubt.text for doubt in table.doubts(self._accounts.currencies.get))
+        advice = (
+            "If the account has some rows already, omit them with `--skip-rows ROWS`. If it lacks "
+            "earlier periods, import them first, or record their balance with "
+            f"`bitnexus transfer --memo {OPENING_MEMO!r} --date DATE`"
+        )
+        text = explain_difference(table.layout, table.movements, period, f"balance of {name}")
+        return " ".join([text, *doubts, advice])
+
+    def _refuse(self, detail: str) -> NoReturn:
+        raise CommandError(f"{self._report.file}: {detail}; nothing was recorded", ExitCode.INPUT)
+
     def _totals(self, declined: int) -> Totals:
         """Return the figures of all rows that are or would be recorded."""
-        totals, name, lacking = Totals(), self._statement_of, Decimal(0)
+        totals = Totals(self._table.balances, self._table.options)
+        name, lacking = self._statement_of, Decimal(0)
         for row in self._rows():
             currency = row.currency or self._accounts.currencies.get(row.account)
             if declined and row.line in self.declined:
@@ -574,10 +645,9 @@ class TransferImport(TableImport):
             totals.add(row.amount, currency)
             if name is None:
                 totals.add(row.amount.copy_negate(), currency)
-        totals.closing, totals.check = self._table.totals.closing, self._table.totals.check
         totals.check += "; nothing confirmed the amounts" * (not self._is_confirmed)
         if name is None or self._plan is None or self._history is None:
-            totals.check += "; no account was compared with it" * bool(self._table.periods)
+            totals.check += "; no account was compared with it" * bool(self._table.balances.periods)
             return totals
         closing, history = EXACT.subtract(self._plan.closing, lacking), self._history
         closing = EXACT.add(closing, self._drift) if self._drift else closing
@@ -589,7 +659,7 @@ class TransferImport(TableImport):
         moved = (row.amount for row in self._plan.after if (row.date or "") > (history.last or ""))
         if later := exact_sum([history.later, *moved]):
             totals.closing += f", and {EXACT.add(closing, later):f} {currency} with later entries"
-        if self._table.periods and declined:
+        if self._table.balances.periods and declined:
             totals.check = f"failed, because {name} lacks {counted(declined, 'declined row')}"
         elif self._drift:
             change = f"{self._drift:f} {currency}"
@@ -597,7 +667,7 @@ class TransferImport(TableImport):
         elif self._plan.excess:
             excess = f"{self._plan.excess:f} {currency} in other transfers of that day"
             totals.check = f"{name} differs from the file by {excess}"
-        elif self._table.periods and self._is_confirmed:
+        elif self._table.balances.periods and self._is_confirmed:
             pending = " once every row is recorded" * self._wanted.dry_run
             totals.check = f"{name} matches the file{pending}"
             if count := self._matcher.reversed:

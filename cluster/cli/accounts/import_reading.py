@@ -11,7 +11,7 @@ from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.formats import open_table
 from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, TransferOptions, file_options
-from bitnexus.cluster.bookkeeping.imports.questions import one_round
+from bitnexus.cluster.bookkeeping.imports.questions import one_round, other_questions
 from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
 from bitnexus.cluster.bookkeeping.imports.transfers import Row, staged_record
 from bitnexus.cluster.bookkeeping.recording.report import SHOWN_FAULTS, ImportReport, reading
@@ -27,14 +27,14 @@ class StatementFile(NamedTuple):
     """The rows that move money, in file order. Each amount is net of its `fee`."""
     skipped: list[Skipped]
     table: Table
-    """Provides the bank's balances as `periods`, and the stated `days`."""
+    """Provides the bank's `balances`, the stated `days` and the open `questions`."""
 
 
 def read_statement(
     file: Path, request: ReadRequest, account: str, *, as_json: bool = False
 ) -> StatementFile:
     """Read a file as `bitnexus import --account` does. Raises CommandError."""
-    known = TransferOptions.__struct_fields__
+    known = set(TransferOptions.__struct_fields__) - {"closing_balance"}
     flags = {name: value for name, value in asdict(request).items() if name in known}
     flags |= {"account": account, "user": CONSTANT + account, "kind": f"{CONSTANT}other"}
     options = file_options(flags, request.mapping, TransferOptions)
@@ -57,5 +57,7 @@ def read_statement(
                 elif len(faults) <= SHOWN_FAULTS:
                     faults.append(one)
     if faults:
-        ImportReport(file, "row", as_json=as_json).refuse(faults, ExitCode.INPUT)
+        ImportReport(file, "row", as_json=as_json).refuse(
+            faults, ExitCode.INPUT, other_questions(table)
+        )
     return found

@@ -13,6 +13,7 @@ from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.formats import open_for_undo, open_table
 from bitnexus.cluster.bookkeeping.imports.options import (
     CONSTANT,
+    RecordingOptions,
     TransferOptions,
     UndoOptions,
     file_options,
@@ -24,7 +25,7 @@ from bitnexus.cluster.bookkeeping.recording.transfer_import import TransferImpor
 from bitnexus.cluster.cli.accounts.import_undo import undo_import
 from bitnexus.cluster.cli.import_checks import try_ledger
 from bitnexus.cluster.cli.import_input import Pipe, open_input
-from bitnexus.cluster.cli.import_options import TransfersRequest
+from bitnexus.cluster.cli.import_options import TransfersRequest, check_closing_balance
 from bitnexus.cluster.cli.node_options import with_options
 from bitnexus.cluster.cli.write_options import SigningOptions
 from bitnexus.cluster.errors import CommandError, ExitCode
@@ -43,8 +44,9 @@ def import_command(
 ) -> None:
     """Import a list of transfers, or the bank statement of an account, oldest row first.
 
-    If a row is invalid, nothing is recorded. Recorded rows are skipped, so the same command resumes
-    an interrupted import. --json prints one object per row.
+    If a row is invalid, or balances do not confirm a statement, nothing is recorded. Recorded rows
+    are skipped, so the same command resumes an interrupted import. --json prints one object per
+    row.
 
     See docs/books/importing.md for examples, and docs/reference/spec/imports.md for the rules.
     """
@@ -98,7 +100,11 @@ async def _find_imported(readings: list[TransferImport], ledger: LedgerClient) -
 def _options(request: TransfersRequest) -> TransferOptions:
     """Merge the flags with the mapping file, and select the columns of both accounts."""
     flags = {name: getattr(request, name) for name in TransferOptions.__struct_fields__}
-    options = file_options(flags, request.mapping, UndoOptions if request.undo else TransferOptions)
+    shape = UndoOptions if request.undo else RecordingOptions
+    options: TransferOptions = file_options(flags, request.mapping, shape)
+    check_closing_balance(request.closing_balance)
+    if request.closing_balance and options.account is None:
+        raise CommandError("--closing-balance needs `--account NAME`", ExitCode.USAGE)
     if options.account is None and options.counter_account is None:
         user, kind = options.user or "to", options.kind or "from"
     elif (

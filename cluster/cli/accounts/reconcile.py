@@ -1,17 +1,17 @@
 """`bitnexus reconcile`: reads a bank statement and an account, and reports their differences."""
 
-import re
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, NamedTuple
 
 import typer
 
 from bitnexus.cluster import files
 from bitnexus.cluster.bookkeeping.imports.balances import rounded
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
+from bitnexus.cluster.bookkeeping.imports.questions import joined
 from bitnexus.cluster.bookkeeping.imports.tables import Table
 from bitnexus.cluster.bookkeeping.imports.transfers import Row
 from bitnexus.cluster.bookkeeping.reconcile.bookings import flag_second_bookings
@@ -41,14 +41,12 @@ from bitnexus.cluster.bookkeeping.recording.report import ImportReport, reading
 from bitnexus.cluster.cli.accounts.import_reading import read_statement
 from bitnexus.cluster.cli.accounts.reconcile_output import ReportWriter
 from bitnexus.cluster.cli.accounts.statement import SUFFIXES, OutputOption, check_days
-from bitnexus.cluster.cli.import_options import ReadRequest
+from bitnexus.cluster.cli.import_options import ClosingBalance, ReadRequest, check_closing_balance
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.errors import CommandError, ExitCode
 from bitnexus.cluster.output import counted, print_note, warn
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.system.files.text import TextFileError
-
-_AMOUNT: Final = re.compile(r"[+-]?[0-9]{1,38}(\.[0-9]{1,38})?")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,9 +62,7 @@ class ReconcileRequest(ReadRequest):
         str | None,
         typer.Option("--to", metavar="DAY", help="The statement's last day. (default: detect)"),
     ] = None
-    closing_balance: Annotated[
-        str | None, typer.Option(metavar="AMOUNT", help="The bank's balance, if the file has none.")
-    ] = None
+    closing_balance: ClosingBalance = None
     days: Annotated[
         int, typer.Option(metavar="N", min=0, max=90, help="How long a payment can be in transit.")
     ] = DEFAULT_DAYS
@@ -126,7 +122,8 @@ def reconcile_command(
         table, rows = _read(file, request, as_json=nodes.as_json)
         window, balances = _window(table, rows, request), _closing_balances(table, request)
         sides = nodes.call(partial(_read_sides, rows, window, balances, previous, request))
-        table.check_currencies(lambda _: sides.books.page.currency)
+        if questions := table.questions(lambda _: sides.books.page.currency):
+            raise TableError(joined(questions))
     report = min(map(sides.compare, sides.closings), key=lambda one: one.differences)
     lines, keys = _unmatched_lines(report), marks.missing_entries(report) if marks else set()
     keys |= {key for pair in report.decisions.pairs for key in pair} - report.items.keys()
@@ -188,8 +185,7 @@ class _Sides(NamedTuple):
 def _check(request: ReconcileRequest) -> None:
     """Raise CommandError for an invalid option, before anything is read."""
     check_days({"--from": request.first, "--to": request.last})
-    if request.closing_balance is not None and not _AMOUNT.fullmatch(request.closing_balance):
-        raise CommandError("--closing-balance needs an amount such as -1234.50", ExitCode.USAGE)
+    check_closing_balance(request.closing_balance)
     if request.output and request.output.suffix.lower() not in SUFFIXES:
         raise CommandError("--output needs a name that ends with .csv or .xlsx", ExitCode.USAGE)
     if request.bank_only and request.bank_only.suffix.lower() != ".csv":
@@ -249,7 +245,9 @@ def _window(table: Table, rows: list[Row], request: ReconcileRequest) -> Window:
 
 def _closing_balances(table: Table, request: ReconcileRequest) -> list[Decimal]:
     """Return the bank's closing balance, or two candidates if the order of the rows is unclear."""
-    stated = list(dict.fromkeys(one.closing for one in table.periods))
+    balances = table.balances  # A single balance in a title can be that of a later day.
+    periods = balances.periods if balances.is_running or balances.is_confirmed else ()
+    stated = list(dict.fromkeys(period.closing for period in periods))
     if request.closing_balance is None:
         return stated
     given = Decimal(request.closing_balance)

@@ -72,7 +72,7 @@ def payroll(payer, payees, month):
 @pytest.mark.parametrize("ids", ["", "--id-from Reference"])
 def test_a_statement_is_imported_undone_and_imported_again(served, load, prefix, ids):
     options = f"--account {prefix}bank --counter-account {prefix}other --open-accounts"
-    options += f" --unsigned credit {ids}"
+    options += f" --unsigned credit --balance none {ids}"
     load(statement(1), options)
     with cheaply(served):
         assert f"{ROWS} recorded" in load(statement(3), options, token="ada").stdout
@@ -112,6 +112,7 @@ def test_a_used_id_is_found_among_many_unused_ids(command, load, prefix):
 
 def test_a_batch_of_reversals_that_is_too_large_is_split(served, load, prefix, monkeypatch):
     options = f"--account {prefix}a --counter-account {prefix}b --open-accounts --unsigned credit"
+    options += " --balance none"
     load(statement(1), options)
     monkeypatch.setattr(write_budget, "MAX_BYTES", 100_000)
     index = served.books.node.applied_index

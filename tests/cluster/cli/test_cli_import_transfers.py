@@ -54,9 +54,9 @@ def test_overlapping_bank_statements_reconcile(served, load, bank, step):
     )
     assert "3 recorded" in load(first, options).stdout
     load([HEADER, *ROWS[:2][::step]], options, ExitCode.ALREADY_THERE)  # ends within a day
-    assert "missing periods" in load([HEADER, ROWS[4]], options, ExitCode.INPUT).stderr
+    assert "difference is 800.00" in load([HEADER, ROWS[4]], options, ExitCode.INPUT).stderr
     other = options.replace("unsorted", "other")
-    results = load([HEADER, *ROWS[::step]], f"{other} --json").documents
+    results = load([HEADER, *ROWS[::step]], f"{other} --metadata-columns IBAN --json").documents
     assert [2, 3, 4, 5, 6] == [one["line"] for one in results]
     assert [True, True, True, False, False][::step] == ["known" in one for one in results]
     rent = results[::step][3]["transfer"]

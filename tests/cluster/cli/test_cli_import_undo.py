@@ -41,6 +41,8 @@ class Books:
         accounts = f"--account {self.prefix}bank --counter-account {self.prefix}{other}"
         if "Balance" in content or "Date," not in content:
             accounts += f" --opening-from {self.prefix}equity"
+        else:
+            accounts += " --balance none"
         return self.command(
             f"import {self.file} {accounts} --open-accounts {options}", code, **more
         )
@@ -192,7 +194,8 @@ def test_undo_keeps_the_rows_of_an_overlapping_file(books):
     ],
 )
 def test_months_that_moved_the_opening_balance_are_undone_in_any_order(books, order):
-    months = ROWS[:3], ROWS[3:4], ROWS[4:]
+    february = ["2026-02-01,Opening balance,,70.00", ROWS[3]]
+    months = ROWS[:3], february, ["2026-03-01,Opening balance,,470.00", ROWS[4]]
     for month in reversed(months):
         books.load(month)
     books.load(months[order[0]], UNDO)

@@ -11,6 +11,7 @@ from bitnexus import Ledger
 from bitnexus.cluster.bookkeeping.reports.tables import as_text, cell_text, record_cells
 from bitnexus.cluster.output import TextTable, cut, width_of
 from bitnexus.node.protocol.shapes import HistoryItem
+from tests.cluster.bookkeeping.imports.offline import with_all_columns
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 
@@ -99,7 +100,8 @@ def test_a_statement_is_read_as_a_table(url, tmp_path):
     file = tmp_path / "ada.csv"
     run("statement", "ada", "--node", url, "--output", file, "--kind", "payment")
     with serving(FakeNode()) as (other,):
-        assert 0 == run("submit", "--file", file, "--user", "=ada", "--node", other).code
+        words = "submit", "--file", file, "--user", "=ada", "--node", other
+        assert 0 == with_all_columns(run, *words).code
         copied = run("statement", "ada", "--node", other, "--json").documents
     assert [row["id"] for row in table_in(file.read_bytes())] == [row["id"] for row in copied]
     assert ["-19.99", "5"] == [row["payload"]["amount"] for row in copied]

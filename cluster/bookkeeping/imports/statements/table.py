@@ -2,7 +2,7 @@
 
 import codecs
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from copy import copy
 from datetime import date, timedelta
 from decimal import Decimal
@@ -12,8 +12,9 @@ from typing import BinaryIO, Final
 import msgspec
 
 from bitnexus.cluster.bookkeeping.imports.balances import Period, exact_sum
+from bitnexus.cluster.bookkeeping.imports.checking import Balances
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
-from bitnexus.cluster.bookkeeping.imports.errors import RowFinding, TableError
+from bitnexus.cluster.bookkeeping.imports.errors import Doubt, TableError
 from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, NO_COLUMN, FileOptions
 from bitnexus.cluster.bookkeeping.imports.rows import NumberCell, Row
 from bitnexus.cluster.bookkeeping.imports.statements.camt import read_camt
@@ -24,7 +25,6 @@ from bitnexus.cluster.bookkeeping.imports.statements.model import (
 )
 from bitnexus.cluster.bookkeeping.imports.statements.ofx import read_ofx
 from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
-from bitnexus.cluster.bookkeeping.imports.totals import BALANCES_MATCH, ONE_BALANCE
 from bitnexus.consensus.accounts.operations import MAX_MEMO_BYTES, MAX_REFERENCE_BYTES
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.system.files.text import TextFileError, decode_text
@@ -35,10 +35,11 @@ _MAX_REMITTANCE_BYTES: Final = 32 << 10
 """Half of the size of the largest transaction."""
 _DECLARED: Final = re.compile(rb"""<\?xml[^>]*encoding=["']([\w-]+)|CHARSET: *([\w-]+)""")
 _DETAILS: Final = ("reference", "memo", "payer_reference", "counterparty", "counterparty_account")
-_HEADER: Final = ["date", "amount", "balance", *_DETAILS]
+_HEADER: Final = ["date", "amount", "balance", *_DETAILS, "remittance"]
 _ACCEPTED_OPTIONS: Final = frozenset(
     {"user", "kind", "account", "counter_account", "bank_account", "source", "encoding"}
     | {"currency", "balance", "unsettled", "skip_rows", "new_rows", "id_from"}
+    | {"closing_balance", "metadata_columns"}
 )
 
 
@@ -85,9 +86,8 @@ class StatementTable(Table):
             options,
             **{role: role for role in ("date", "amount", "memo", "reference")},
             **dict.fromkeys(("sign", "status"), NO_COLUMN),
-            balance=NO_COLUMN if self._opening is None else "balance",
+            balance="balance" if self._is_check_wanted else NO_COLUMN,
             currency=currency or options.currency or NO_COLUMN,
-            ignore_columns=",".join(_DETAILS[2:]),
             decimal="point",
             units="major",
             debit_values=None,
@@ -95,18 +95,22 @@ class StatementTable(Table):
             keep_rows=f"1-{len(entries) + 1}",  # a payee can be named like a total
         )
         super().__init__(self._entry_rows, fixed)
-        self.ignored_keys = set()  # The details are exempt from the review, but are recorded.
         self.has_unique_references = name != "MT940"
         stated = (balance for one in statements for balance in (one.opening, one.closing))
-        self.states_opening = sum(balance is not None for balance in stated) > 1
+        self._states_opening = sum(balance is not None for balance in stated) > 1
         if (first := statements[0].first_day) and (last := statements[-1].last_day):
             if statements[0].repeats_closing_day and first < last:
                 first = (date.fromisoformat(first) + timedelta(days=1)).isoformat()
             days = [first, last, *(one.day for one in entries)]
             self.days = min(days), max(days)
-        self.redated = {
+        self.redated = frozenset(
             row for row, one in enumerate(self._entries, 1) if one.day != (one.former or one).day
-        }
+        )
+
+    @property
+    def needs_balances(self) -> bool:
+        """False, because the format defines the amounts. Its balances are checked if it has any."""
+        return False
 
     def describe(self) -> list[tuple[str, str]]:
         """Return the format, the bank account and the ledger's accounts, for the preview."""
@@ -133,14 +137,12 @@ class StatementTable(Table):
                 yield self._identified(outcome)
             else:
                 yield outcome
-        if (self._opening is None or not self._entries) and self._is_check_wanted:
-            missing = "usable balance" if self._entries else "booked entries"
-            self.totals.check = f"not run, because the file has no {missing}"
-        elif self._is_check_wanted:  # The running balance is computed, so it confirms nothing.
-            self.totals.check = BALANCES_MATCH if self.states_opening else ONE_BALANCE
-        if not self._entries and (last := self._statements[-1]).closing is not None:
-            self.totals.closing = f"{last.closing:f} {last.currency}".strip()
-            self.periods = [Period(last.closing, last.closing)] * self._is_check_wanted
+        closing = self._statements[-1].closing
+        if self._is_check_wanted and not self._entries and closing is not None:
+            self.balances = Balances([Period(closing, closing)], is_running=True, has_closing=True)
+        # The running balance is computed, so it confirms nothing.
+        has_opening = self._states_opening and bool(self._entries and self.balances.periods)
+        self.balances = self.balances._replace(has_opening=has_opening)
         pending = (text for one in self._statements for text in one.pending)
         for row, text in enumerate(pending, len(self._entries) + 1):
             yield Skipped(row, f"not booked yet: {text:.100}")
@@ -152,8 +154,7 @@ class StatementTable(Table):
         # amount still count, because some banks reuse their ids.
         texts = [getattr(former, name) for name in _DETAILS[1:]]
         cells = [f"id {entry.reference}"] if entry.reference else texts
-        payload = record.payload | {"remittance": _cut(_remittance(entry), "remittance")}
-        payload = {key: value for key, value in payload.items() if value}
+        payload = {key: value for key, value in record.payload.items() if value}
         return record._replace(cells=cells, payload=payload, id_day=former.day)
 
     def _with_entries(self, entries: list[BankEntry]) -> Table | None:
@@ -165,21 +166,22 @@ class StatementTable(Table):
         table, opening = copy(self), self._opening
         if opening is not None:
             opening = exact_sum([opening, *(EXACT.subtract(a.amount, b.amount) for a, b in pairs)])
-        table._entries, table._opening, table._rows = entries, opening, table._entry_rows  # noqa: SLF001 - same class
+        table._entries, table._opening = entries, opening  # noqa: SLF001 - same class
+        grid = self.layout.grid._replace(rows=table._entry_rows)  # noqa: SLF001 - same class
+        table.layout = self.layout._replace(grid=grid)
         return table
 
-    def _findings(self) -> Iterator[RowFinding]:
+    def doubts(self, currency_of: Callable[[str], str | None]) -> Iterator[Doubt]:  # noqa: ARG002 - an override
         """Yield the repeated entries of an OFX file, which no opening balance can confirm."""
         first_rows: dict[object, int] = {}
         for row, entry in enumerate(self._entries if self._format == "OFX" else (), 1):
-            if not entry.reference or row in self._reasons:
+            if not entry.reference or row in self.layout.reasons:
                 continue
             first = first_rows.setdefault(entry[:3], row)
-            if first != row and not self.is_declared(row):
-                yield RowFinding(
-                    row,
-                    f"row {first} has the same id, date and amount. Pass `--skip-rows {row} "
-                    f"--balance none` for a duplicate, or `--new-rows {row}` for another payment",
+            if first != row and row not in self.new_rows:
+                yield Doubt(
+                    f"Rows {first} and {row} have the same id, date and amount. Pass `--skip-rows "
+                    f"{row} --balance none` for a duplicate, or `--new-rows {row}` for a payment."
                 )
 
     def _entry_rows(self) -> Iterator[Row]:
@@ -187,9 +189,9 @@ class StatementTable(Table):
         balance = self._opening
         for row, entry in enumerate(self._entries, 1):
             balance = None if balance is None else EXACT.add(balance, entry.amount)
-            numbers = (NumberCell("" if n is None else f"{n:f}") for n in (entry.amount, balance))
+            numbers = ("" if n is None else NumberCell(f"{n:f}") for n in (entry.amount, balance))
             details = (_cut(getattr(entry, name), name) for name in _DETAILS)
-            yield row, [entry.day, *numbers, *details]
+            yield row, [entry.day, *numbers, *details, _cut(_remittance(entry), "remittance")]
 
 
 def _decode(stream: BinaryIO, encoding: str | None) -> str:

@@ -1,4 +1,7 @@
-"""Runs dry runs without a node, for the tests that check only how a file is read."""
+"""Runs commands for the tests that check only how a file is read, mostly without a node."""
+
+import re
+import shlex
 
 from bitnexus.cluster.errors import ExitCode
 from tests.node import cli_stage
@@ -12,3 +15,16 @@ def run(*arguments):
     lines = result.stdout.splitlines(keepends=True)
     preview = "".join(line for line in lines if '"exit_code"' not in line)
     return cli_stage.Result(0, preview, result.stderr.rpartition("error: ")[0])
+
+
+def run_unchecked(*arguments):
+    """Run a command, and repeat it with `--balance none` if the file has no closing balance."""
+    result = run(*arguments)
+    return run(*arguments, "--balance", "none") if "`--balance none`" in result.stderr else result
+
+
+def with_all_columns(command, *arguments):
+    """Run `submit --file`, and repeat it with the columns that it asks to list."""
+    result = command(*arguments)
+    offer = re.search(r"`(--metadata-columns [^`]+)`", result.stderr)
+    return command(*arguments, *shlex.split(offer[1])) if offer else result

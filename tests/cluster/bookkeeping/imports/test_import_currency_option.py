@@ -34,6 +34,8 @@ class Books:
 
     def load(self, options, code=0):
         accounts = f"--account {self.name} --counter-account {self.name}:other"
+        if "bal" not in self.file.read_text(encoding="utf-8").lower():
+            accounts += " --balance none"
         return self.command(f"import {self.file} {accounts} {options}", code)
 
     @property
@@ -77,7 +79,8 @@ def test_refund_is_not_mistaken_for_its_charge(first, second, books):
 
 @both_orders
 def test_own_opening_balance_confirms_nothing(first, second, books):
-    books.file.write_text("Date,Text,Amount,Balance\n2026-09-14,Rent,-8.00,2.00\n")
+    balance = "</BANKTRANLIST><LEDGERBAL><BALAMT>2.00<DTASOF>20260915</LEDGERBAL>"
+    books.file.write_text(FILES["ofx"].replace("</BANKTRANLIST>", balance))
     for option in (first, second):
         result = books.load(f"{option} --opening-from {books.name}:equity --rest")
         assert "nothing confirmed the amounts" in result.stdout

@@ -11,7 +11,7 @@ from tests.node.nowhere import NOWHERE
 from tests.support.loop_thread import LoopThread
 
 STATEMENT = "Date,Text,Amount,Currency\n2026-03-02,Fee,-4.50,EUR\n"
-ACCOUNTS = ("--account", "bank", "--counter-account", "fees", "--open-accounts")
+ACCOUNTS = ("--account", "bank", "--counter-account", "fees", "--open-accounts", "--balance=none")
 
 
 @pytest.fixture
@@ -34,7 +34,9 @@ def test_list_opens_accounts_only_with_a_stated_floor(floor, expected, served, c
 
 def test_statement_needs_no_floor_and_no_decision_about_ids(command, file):
     file.write_text("id,Date,Amount,Currency\nfee-1,2026-03-02,-4.50,EUR\n")
-    result = command(f"import {file} --account giro --counter-account giro:fees --open-accounts")
+    result = command(
+        f"import {file} --account giro --counter-account giro:fees --open-accounts --balance none"
+    )
     assert "opened giro in EUR without a floor" in result.stdout
     assert "" == result.stderr
 
@@ -43,13 +45,13 @@ def test_ignored_columns_are_not_recorded_and_keep_the_rows_known(served, comman
     bank, ada, _ = served.open()
     header = "from,to,amount,currency,date,IBAN,Description,Note,Order"
     file.write_text(f"{header}\n{bank},{ada},1.50,EUR,2026-03-02,DE02,,fraud,A-7\n")
-    line = f"import {file} --ignore-columns IBAN,Note"
+    line = f"import {file} --metadata-columns Order,IBAN --ignore-columns IBAN,Note"
     transfer = command(f"{line} --json").document["transfer"]
     assert {"Order", "bitnexus_import"} == transfer["metadata"].keys()
     assert "fraud" not in str(transfer)
     command(f"import {file}", ExitCode.ALREADY_THERE)
     assert "1 reversed" in command(f"import {file} --undo --yes").stdout
-    command(f"import {file}")  # records the columns, as 0.12.0 did
+    command(f"import {file} --metadata-columns IBAN,Order")  # records the columns, as 0.12.0 did
     command(line, ExitCode.ALREADY_THERE)
     assert "1 reversed" in command(f"{line} --undo --yes").stdout
 
@@ -59,26 +61,43 @@ def test_dry_run_names_the_columns_that_become_metadata(command, file):
     file.write_text(
         f"{header}\n2026-03-02,Fee,-4.50,EUR,Ada,,low\n2026-03-03,Fee,-1.50,EUR,,DE02,\n"
     )
-    line = f"import {file} {' '.join(ACCOUNTS)} --dry-run --ignore-columns"
-    shown = " ".join(command(f"{line} Risk").stdout.split())
-    assert "metadata: 'Payee', 'IBAN'. Metadata cannot be erased, so list private" in shown
-    assert "metadata:" not in command(f"{line} Payee,IBAN,Risk").stdout
+    line = f"import {file} {' '.join(ACCOUNTS)} --dry-run"
+    shown = " ".join(command(f"{line} --metadata-columns Payee,IBAN").stdout.split())
+    assert "metadata: 'Payee', 'IBAN'. Metadata cannot be erased" in shown
+    assert "not recorded: 'Risk'" in shown
+    assert "metadata:" not in command(line).stdout
 
 
-def test_dry_run_names_the_metadata_of_a_bank_format(command, file):
+def test_bank_format_records_only_the_named_details(command, file):
     payer = "<NtryDtls><TxDtls><RltdPties><Dbtr><Nm>Ada</Nm></Dbtr></RltdPties></TxDtls></NtryDtls>"
     entry = camt_entry("2026-03-02", "5.000", "A1", "Gift", more=payer)
     file.write_text(camt([], closing="1005.000", more=entry))
-    output = command(f"import {file} {' '.join(ACCOUNTS)} --opening-from equity --dry-run").stdout
-    [line] = [line for line in output.splitlines() if line.startswith("metadata:")]
-    assert "'counterparty'" in line
-    assert "--ignore-columns" not in line  # A bank format does not accept this option.
+    line = f"import {file} {' '.join(ACCOUNTS)} --dry-run --json"
+    assert "Ada" not in command(line).stdout
+    named = command(f"{line} --metadata-columns counterparty").document
+    assert "Ada" == named["metadata"]["counterparty"]
 
 
-def test_dry_run_of_submit_shows_every_recorded_column(command, file):
-    file.write_text("Date,Amount,Currency,IBAN\n2026-03-02,-4.50,EUR,DE02\n")
-    line = f"submit --file {file} --user =ada --kind =bank --ignore-columns IBAN --dry-run"
-    assert '"IBAN":"DE02"' in command(line).stdout
+def test_payee_reads_only_the_named_columns(served, command, file):
+    bank, ada, _ = served.open()
+    header = "date,from,to,amount,currency,email,status,memo"
+    file.write_text(f"{header}\n2026-03-02,{bank},{ada},1.50,EUR,ada@example.org,paid,fraud\n")
+    transfer = command(f"import {file} --ignore-columns memo --json").document["transfer"]
+    assert {"bitnexus_import"} == transfer["metadata"].keys()
+    assert "fraud" not in str(transfer)
+
+
+@pytest.mark.parametrize("ids", ["", "--id-from ref"])
+def test_submit_records_only_the_named_columns(ids, command, file):
+    user = f"user{len(ids)}"
+    file.write_text(f"user_id,kind,date,ref,device,password\n{user},login,2026-03-02,r,phone,pw1\n")
+    line = f"submit --file {file} --ignore-columns password {ids}"
+    assert "`--metadata-columns device`" in command(line, ExitCode.INPUT).stderr
+    command(f"{line} --metadata-columns device")
+    recorded = command(f"transactions {user} --json").stdout
+    assert "phone" in recorded
+    assert "pw1" not in recorded
+    assert "1 known" in command(f"submit --file {file} {ids} --rest").stdout
 
 
 def test_help_describes_rest_for_a_recorded_file(command):
@@ -95,12 +114,15 @@ def test_declined_import_prints_the_prefix_of_its_exit_code(served, command, fil
 def test_dates_can_have_spaces(days, command, file):
     file.write_text("Date,Amount,Currency\n" + "".join(f"{day},-1.50,PLN\n" for day in days))
     line = f"import {file} --account pl --counter-account pl:fees --open-accounts --dry-run --json"
+    line += " --balance none"
     assert ["2026-03-13", "2026-03-04"] == [row["date"] for row in command(line).documents]
 
 
 def test_spaced_dates_that_were_imported_as_text_stay_known(command, file):
     file.write_text("Date,Amount,Currency\n13 03 2026,-1.50,PLN\n14 03 2026,-2.50,PLN\n")
-    line = f"import {file} --account lodz --counter-account lodz:fees --open-accounts"
+    line = (
+        f"import {file} --account lodz --balance none --counter-account lodz:fees --open-accounts"
+    )
     command(f"{line} --date none")  # the only reading that 0.12.0 accepted
     assert "2 known rows" in command(line, ExitCode.ALREADY_THERE).stderr
 
@@ -156,7 +178,9 @@ def test_list_keeps_the_date_that_it_had_without_spaced_dates(
 
 def test_rows_that_were_read_with_their_original_currency_stay_known(command, file):
     file.write_text("Date,Purchase amount,Purchase currency,Amount\n2026-03-02,-1.50,EUR,-1.50\n")
-    line = f"import {file} --account visa --counter-account visa:shops --open-accounts"
+    line = (
+        f"import {file} --account visa --balance none --counter-account visa:shops --open-accounts"
+    )
     command(f"{line} --currency 3")  # the column that 0.12.0 chose
     assert "0 recorded, 1 known" in command(f"{line} --currency =EUR --rest").stdout
 
@@ -171,6 +195,7 @@ def test_dollars_are_not_booked_as_another_asset(asset, options, code, served, c
             ledger.open_account(name, currency=asset, decimals=8, floor=None)
     file.write_text("Date,Text,Amount\n2026-03-02,Fee,-$100.50\n")
     line = f"import {file} --account held:{asset} --counter-account spent:{asset} {options}"
+    line += " --balance none"
     assert bool(code) == ("gives the currency $" in command(line, code).stderr)
 
 

@@ -2,17 +2,20 @@
 
 import json
 from datetime import date
+from functools import partial
 from uuid import UUID
 
 import pytest
 
 from bitnexus.cluster.errors import ExitCode
-from tests.cluster.bookkeeping.imports.offline import run
+from tests.cluster.bookkeeping.imports.offline import run as run_offline
+from tests.cluster.bookkeeping.imports.offline import with_all_columns
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
 from tests.node.nowhere import NOWHERE
 from tests.node.workbook_file import write_workbook
 
+run = partial(with_all_columns, run_offline)
 OFFLINE = ("--node", f"http://{NOWHERE}", "--timeout", "0.05")
 ONE = {"user_id": "alice", "kind": "deposit", "payload": {"amount": 1}}
 TWO = {"user_id": "bob", "kind": "deposit", "payload": {"amount": 2, "memo": "a\nb"}}

@@ -14,7 +14,7 @@ def test_statement_has_rows_and_balances(tmp_path):
     (file := tmp_path / "file").write_text(camt(), encoding="utf-8")
     rows, _, table = read_statement(file, ReadRequest(), "bank")
     assert ENTRIES == [(one.date, str(one.amount), one.reference, one.memo) for one in rows]
-    assert [(1000, Decimal("2690.875"))] == table.periods
+    assert [(1000, Decimal("2690.875"))] == table.balances.periods
 
 
 def test_invalid_row_is_refused_unless_it_is_skipped(tmp_path):

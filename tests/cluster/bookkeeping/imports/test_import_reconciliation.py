@@ -11,6 +11,8 @@ HEADER = "Date,Text,Amount,Balance"
 JANUARY = ["2026-01-05,Capital,1000.00,1100.00", "2026-01-20,Rent,-300.00,800.00"]
 FEBRUARY = ["2026-02-03,Sale,50.00,850.00", "2026-02-20,Rent,-400.00,450.00"]
 MARCH = ["2026-03-02,Sale,70.00,520.00", "2026-03-02,Tea,-5.00,515.00"]
+FIRST_ROW = ["2026-03-02,Opening balance,,450.00", MARCH[0]]
+LAST_ROW = ["2026-03-02,Opening balance,,520.00", MARCH[1]]
 _NUMBERS = itertools.count()
 
 
@@ -55,16 +57,15 @@ def test_import_ends_with_the_bookkeepers_figures(load, bank):
         "money in: 0.00 EUR",
         "money out: 9.00 EUR",
         f"closing balance: 791.00 EUR in {bank} on 2026-02-01",
-        (
-            "balance check: not run, because the file has no running balance; "
-            "nothing confirmed the amounts"
-        ),
-    ] == load(["2026-02-01,-9.00"], "--json", header="Date,Amount").stderr.splitlines()[-4:]
+        "balance check: not run, because it is turned off; nothing confirmed the amounts",
+    ] == load(
+        ["2026-02-01,-9.00"], "--json --balance none", header="Date,Amount"
+    ).stderr.splitlines()[-4:]
 
 
 def test_a_single_balance_confirms_only_rows_that_continue_the_account(load, bank):
-    output = load(JANUARY[1:]).stdout
-    assert output.endswith("only one balance; nothing confirmed the amounts\n")
+    assert "The difference is 1100.00" in load(JANUARY[1:], code=ExitCode.INPUT).stderr
+    load(JANUARY)
     output = load(FEBRUARY[:1]).stdout
     assert "matches the file" in output
 
@@ -120,7 +121,7 @@ def test_earlier_statements_move_the_opening_balance_back(load, balances, bank, 
 
 @pytest.mark.parametrize(
     ("first", "second"),
-    [(FEBRUARY, JANUARY + FEBRUARY + MARCH), (MARCH[1:], MARCH), (MARCH[1:], MARCH[:1])],
+    [(FEBRUARY, JANUARY + FEBRUARY + MARCH), (LAST_ROW, MARCH), (LAST_ROW, FIRST_ROW)],
     ids=["overlap", "same day", "earlier on the same day"],
 )
 def test_overlapping_statement_moves_the_opening_balance_back(first, second, load, balances):
@@ -142,7 +143,9 @@ def test_interrupted_move_is_completed(load, balances, served, bank):
 
 def test_rows_without_balances_cannot_precede_the_opening_balance(load, balances):
     load(FEBRUARY)
-    error = load(["2026-01-20,-300.00"], "", ExitCode.INPUT, header="Date,Amount").stderr
+    error = load(
+        ["2026-01-20,-300.00"], "--balance none", ExitCode.INPUT, header="Date,Amount"
+    ).stderr
     assert "the opening balance of" in error
     assert [0, 450, 450] == balances()
 
@@ -167,12 +170,6 @@ def test_opening_balance_does_not_fill_a_gap_after_an_empty_account(load):
     assert "missing periods" in load(MARCH, code=ExitCode.INPUT).stderr
 
 
-def test_only_the_account_can_confirm_the_direction_of_a_single_row(load):
-    assert "`--unsigned credit`" in load(FEBRUARY[:1], code=ExitCode.INPUT).stderr
-    load(JANUARY)
-    load(FEBRUARY[:1])
-
-
 def test_opening_balance_is_not_guessed_if_both_row_orders_add_up(load):
     rows = ["2026-01-05,Refund,10.00,60.00", "2026-01-05,Fee,-10.00,50.00"]
     assert "can be 50.00 or 60.00" in load(rows, code=ExitCode.INPUT).stderr
@@ -190,8 +187,9 @@ def test_opening_balance_is_never_rounded(load, served, bank):
 
 
 def test_balance_with_too_many_decimals_is_refused_unless_they_are_noise(load, balances):
-    assert "more than the 2 decimals" in load(["2026-01-05,a,-1,0.005"], code=ExitCode.INPUT).stderr
-    load(["2026-01-05,a,-1,3.0000000000000004"])
+    rows = ["2026-01-05,a,-1,1.005", "2026-01-06,b,-1,0.005"]
+    assert "more than the 2 decimals" in load(rows, code=ExitCode.INPUT).stderr
+    load(["2026-01-05,a,-1,4.0000000000000004", "2026-01-06,b,-1,3.0000000000000004"])
     assert [3, 3, 3] == balances()
 
 

@@ -3,6 +3,7 @@
 import json
 import shlex
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -11,6 +12,8 @@ import pytest
 from bitnexus import DeclinedError, NewTransaction, NewTransfer
 from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.protocol.input.operations import id_of_key
+from tests.cluster.bookkeeping.imports.offline import with_all_columns
+from tests.node.cli_stage import run
 
 VECTORS = json.loads((Path(__file__).parent / "imported_by_0_3.json").read_text(encoding="utf-8"))
 """Files with the output of 0.3.0's `submit --dry-run --json` and `import --dry-run --json`."""
@@ -28,7 +31,9 @@ def as_recorded(body):
 def test_rows_imported_by_0_3_keep_their_ids(case, served, command, tmp_path):
     (file := tmp_path / "rows.csv").write_text(case["text"], encoding="utf-8")
     options = f"{shlex.quote(str(file))} {case['options']} --json"
-    records = command(f"submit --user =ada --kind =bank --dry-run --file {options}").documents
+    environment = {"BITNEXUS_NODES": served.url, "BITNEXUS_TOKEN": served.tokens["admin"]}
+    words = shlex.split(f"submit --user =ada --kind =bank --dry-run --file {options}")
+    records = with_all_columns(partial(run, env=environment), *words).documents
     assert case["ids"] == [one["id"] for one in records]
     with served.ledger() as ledger:
         for name in (case["account"], "pinned-other", "fees"):
@@ -47,7 +52,7 @@ def test_rows_imported_by_0_3_keep_their_ids(case, served, command, tmp_path):
 def test_row_that_was_recorded_in_the_other_direction_is_not_added(command, tmp_path):
     (file := tmp_path / "rows.csv").write_text("Date,Amount,Type\n2026-03-02,8,Ut\n2026-03-03,9,In")
     line = f"import {file} --account signs --counter-account other --open-accounts --currency =EUR"
-    command(f"{line} --unsigned credit")  # the reading of version 0.3.0
+    command(f"{line} --unsigned credit --balance none")  # the reading of version 0.3.0
     error = command(f"{line} --sign-column Type --debit-values Ut", ExitCode.REFUSED).stderr
     assert "row 2: its id or reference is already used" in error
 
@@ -57,7 +62,7 @@ def test_refund_is_not_mistaken_for_its_charge_in_the_other_direction(command, t
     line = f"import {file} --account card --counter-account other --open-accounts --currency =EUR"
     for rows in ("2026-03-02,8\n", "2026-03-02,8\n2026-03-02,-8\n"):
         file.write_text(f"Date,Amount\n{rows}")
-        assert "1 recorded" in command(f"{line} --unsigned debit").stdout
+        assert "1 recorded" in command(f"{line} --unsigned debit --balance none").stdout
 
 
 BY_0_4 = json.loads((Path(__file__).parent / "imported_by_0_4.json").read_text(encoding="utf-8"))

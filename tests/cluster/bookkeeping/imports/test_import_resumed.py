@@ -119,7 +119,12 @@ def test_a_file_that_was_changed_between_runs_is_not_recorded_twice(node, submit
 def test_a_table_read_with_other_columns_is_not_recorded_twice(node, submit, tmp_path):
     file = tmp_path / "table.csv"
     file.write_text(TABLE)
-    assert 0 == submit(file, "--user", "who", "--kind", "=sale").code
+    assert (
+        0
+        == submit(
+            file, "--user", "who", "--kind", "=sale", "--metadata-columns", "what,when,where"
+        ).code
+    )
     file.write_text(TABLE.replace("what", "goods"))
     result = submit(file, "--user", "who", "--kind", "=sold")
     assert "row 2: has no date and equals a recorded transaction" in result.error

@@ -1,9 +1,8 @@
-"""No balance or foreign amount is booked in silence, and the advice leads to the right import."""
+"""No foreign amount is booked in silence, and the readings of earlier releases can be undone."""
 
 import random
 import re
 import shlex
-from datetime import date
 from decimal import Decimal
 
 import pytest
@@ -12,9 +11,7 @@ import xlsxwriter
 from bitnexus.cluster.bookkeeping.imports.options import FileOptions
 from bitnexus.cluster.errors import ExitCode
 from bitnexus.node.protocol.input.operations import id_of_key
-from tests.cluster.bookkeeping.imports.corpus import spellings
-from tests.cluster.bookkeeping.imports.corpus.files import Entry, Layout, draw_entries, draw_signs
-from tests.cluster.bookkeeping.imports.offline import run
+from tests.cluster.bookkeeping.imports.offline import run_unchecked as run
 from tests.node.nowhere import NOWHERE
 
 OFFLINE = ("--dry-run", "--json", "--node", f"http://{NOWHERE}", "--timeout", "0.01")
@@ -60,172 +57,18 @@ def amounts(result):
     return [Decimal("-" * (one["from"] == "bank") + one["amount"]) for one in result.documents]
 
 
-def reported_rows(result):
-    lists = re.findall(r"`--skip-rows ([\d,]+)`", result.stdout + result.stderr)
-    return sorted({int(row) for rows in lists for row in rows.split(",")})
-
-
-@pytest.mark.parametrize("labels", spellings.BALANCE_LABELS, ids=str)
-def test_balances_are_skipped_or_questioned_and_the_answer_imports_the_payments(labels, preview):
-    rng = random.Random(str(labels))
-    layout = Layout.draw(rng, signs="two columns", has_balance=False)
-    entries = draw_entries(rng, draw_signs(rng, 0.3))
-    opening = Decimal("5000.00")
-    closing = opening + sum(one.amount for one in entries)
-    days = date(2026, 2, 28), date(2026, 3, 31)
-    first, last = (spellings.decorate(rng, *pair) for pair in zip(labels, days, strict=True))
-    text = layout.write([Entry(days[0], opening, first), *entries, Entry(days[1], closing, last)])
-    result = preview(text)
-    if rows := reported_rows(result):
-        assert ExitCode.INPUT == result.code or 1 == len(rows)  # The other row was skipped.
-        result = preview(text, f"--skip-rows {','.join(map(str, rows))}")
-    assert sorted(one.amount for one in entries) == sorted(amounts(result))
-    assert [] == reported_rows(result)
-
-
-QUESTIONS = {
-    "label alone": (statement(*PAYMENTS, "|Saldo finale,28359.05"), [5]),
-    "label between payments": (statement("a,-1.50", "Closing balance (EUR),7.00", "b,-2.00"), [3]),
-    "opening balance in the title": (
-        "Balance at start: 5000.00\n" + statement(*PAYMENTS, "Your balance today,6141.60"),
-        [6],
-    ),
-    "zero in the title": (
-        "Balance: 6141.60\nBlocked balance: 0.00\n"
-        + statement("Opening balance (Deposit account),5000.00", *PAYMENTS),
-        [4],
-    ),
-    "word for a payment": (
-        statement("Previous balance,5000.00", *PAYMENTS, "New balance due,6141.60"),
-        [6],
-    ),
-    "both on top": (
-        statement("Beginning balance: Joint,5000", "Ending balance: Joint,6141.60", *PAYMENTS),
-        [2, 3],
-    ),
-    "daily balances": (
-        statement(
-            *("a,-1.00", "Balance tonight,99.00", "b,-2.00", "Balance tonight,97.00"),
-            *("c,-4.00", "Balance tonight,93.00", "d,-8.00"),
-        ),
-        [3, 5, 7],
-    ),
-    "opening row with a running balance": (
-        table("Text,Amount,Balance", "Balance at start,50.00,50.00", "a,-1.00,49.00", "b,-2,47.00"),
-        [2],
-    ),
-    "after many rows": (
-        statement("Opening balance,9000.00", *["Tea,-1.50"] * 1_500, "Balance today,6750.00"),
-        [1503],
-    ),
-}
-
-
-@pytest.mark.parametrize(("text", "rows"), QUESTIONS.values(), ids=QUESTIONS)
-def test_balance_stops_the_import_until_it_is_skipped_or_kept(text, rows, preview):
-    asked = preview(text, "--unsigned credit")
-    assert ExitCode.INPUT == asked.code
-    assert rows == reported_rows(asked)
-    listed = ",".join(map(str, rows))
-    kept = preview(text, f"--unsigned credit --keep-rows {listed}")
-    skipped = preview(text, f"--unsigned credit --skip-rows {listed}")
-    assert len(amounts(kept)) - len(rows) == len(amounts(skipped))
-    assert [] == reported_rows(kept)
-
-
-@pytest.mark.parametrize(
-    ("text", "rows"),
-    [
-        (statement("Opening balance,5000.00", *PAYMENTS, "Lõppseis,6141.60"), [6]),
-        (statement("Algseis,5000.00", *PAYMENTS, "Closing balance,6141.60"), []),
-        (statement("Algseis,5000.00", *PAYMENTS, "Lõppseis,-6141.60"), [6]),
-        (
-            statement("Algseis,5000.00")
-            + "2026-03-31,Lõppseis,4995\n2026-03-09,a,-2\n2026-03-10,b,-3\n",
-            [2, 3],
-        ),
-        (statement("Balance owed,300.00", *PAYMENTS, "Balance now,841.60"), [2, 6]),
-        (statement(*PAYMENTS, "Closing balance incl. interest,6141.60", "a,-1.00"), [5]),
-        (statement(*PAYMENTS, "Ausgleich Kreditkartensaldo,-1141.60"), []),
-        (statement("Saldo ft. 12,+500.00", "a,-200.00", "Saldo ft. 15,+300.00", "b,-2.00"), []),
-        (table("Text,Amount,Balance", "Balance top-up,50,50.00", "a,-1,49.00", "b,-2,47.00"), []),
-        (table("Text,Amount,Balance", "From Ada,50,50.00", "a,-1,49.00", "b,-2,47.00"), []),
-        (table("Text,Amount,Balance", "Algseis,50,", "a,-1,49.00", "b,-2,47.00"), [2]),
-        (statement("Saldo letzte Abrechnung,-500.00", *PAYMENTS), [2]),
-        (statement("Balance transferred from page 1,-500.00", *PAYMENTS), [2]),
-        (statement("Solde facture précédente,-500.00", *PAYMENTS), [2]),
-        (statement("Balance from last invoice,-500.00", *PAYMENTS), [2]),
-        (statement("Start of month,-500.00", "a,-1.50", "End of month,-501.50"), [2, 4]),
-        (statement("Card payment 1,-1.50", "Card payment 2,-2.50", "Card payment 3,-4.00"), []),
-        (statement("Balance top-up,25.00", *PAYMENTS, "Balance top-up,30.00"), []),
-        (statement("a,-7.50", "b,-7.50", "c,-7.50", "d,-7.50"), []),
-        (statement(*PAYMENTS, "Balance due,-1138.40"), [5]),
-        (statement("Balance at start of period,5000.00", *PAYMENTS), [2]),
-        (statement("Balance transfer,-500.00", *PAYMENTS, "Balance transfer,-20.00"), []),
-        (statement(*PAYMENTS, "Balance transfer,-1141.60"), []),
-        (statement("Opening balance,0.00", *PAYMENTS, "Closing balance,1141.60"), []),
-        (table("Text,Amount,Source", *(f"{row},Balance (EUR)" for row in PAYMENTS)), []),
-        (statement("Opening balance,9", "a,-1", "Final balance (EUR),-3", "Closing balance,5"), []),
-        (statement("Rent,-800.00", "USD balance,+90.00", "Grocer,-58.40"), [3]),
-        (table("Text,Amount,Balance", "a,-1,9.00", "b,-2,7.00", "Final balance (EUR),-3,4.00"), []),
-    ],
-)
-def test_possible_balance_stops_the_import_and_a_payment_causes_no_message(text, rows, preview):
-    result = preview(text)
-    assert (ExitCode.INPUT if rows else 0) == result.code, result.stderr
-    assert "warning" not in result.stderr
-    assert rows == reported_rows(result)
-
-
-def test_month_without_payments_has_two_equal_balances(preview):
-    result = preview(statement("Anfangssaldo März,-50.00", "Endsaldo März,-50.00"))
-    assert ExitCode.INPUT == result.code
-    assert [2, 3] == reported_rows(result)
-
-
-@pytest.mark.parametrize(("first", "code"), [("Start of month", ExitCode.INPUT), ("Deposit", 0)])
-def test_skipped_closing_balance_reveals_its_opening_but_not_a_deposit(first, code, preview):
-    text = statement(f"{first},5000.00", *PAYMENTS, "End of month,6141.60")
-    assert code == preview(text, "--skip-rows 6").code
-
-
-def test_one_error_lists_all_balances(preview):
-    assert "Pass `--skip-rows 3,5,7`" in preview(QUESTIONS["daily balances"][0]).stderr
-
-
-def test_skipped_total_is_not_a_closing_balance(preview):
-    result = preview(statement(*PAYMENTS, "Total,1141.60"), "--skip-rows 5")
-    assert [-800, 2000, Decimal("-58.40")] == amounts(result)
-    assert [] == reported_rows(result)
-
-
-def test_submit_only_warns_about_a_balance(file):
-    file.write_text(QUESTIONS["label alone"][0])
-    result = run("submit", "--file", file, "--user", "=ada", "--kind", "=bank", *OFFLINE)
-    assert 4 == len(result.documents)
-    assert "warning: row 5: '|Saldo finale' mentions a balance" in result.stderr
-
-
-def test_reconcile_asks_about_balances(command, bank, file):
-    line = f"reconcile {file} --account {bank}"
-    file.write_text(QUESTIONS["label alone"][0])
-    assert [5] == reported_rows(command(line, ExitCode.INPUT))
-    file.write_text(statement("Opening balance,5000.00", *PAYMENTS, "Lõppseis,6141.60"))
-    assert [6] == reported_rows(command(line, ExitCode.INPUT))
-
-
 @pytest.mark.parametrize(
     ("text", "former_options"),
     [
-        (QUESTIONS["label alone"][0], "--keep-rows 5"),
+        (statement(*PAYMENTS, "|Saldo finale,28359.05"), ""),
         (table(SPLIT, "a,5.00,CHF,,", "b,,,150.00,USD", "c,1.00,CHF,,"), "--ignore-columns 4,6"),
     ],
 )
 def test_undo_needs_no_answer(text, former_options, served, command, bank, file):
     file.write_text(text)
     line = f"import {file} --account {bank} --counter-account {bank}:other --currency =CHF"
-    command(f"{line} {former_options}")
-    command(f"{line} --dry-run", ExitCode.INPUT)
+    command(f"{line} {former_options} --balance none")
+    command(line, ExitCode.ALREADY_THERE)
     command(f"{line} --undo --yes")
     with served.ledger() as ledger:
         assert 0 == ledger.account(bank).balance
@@ -271,13 +114,6 @@ def test_currency_of_the_booked_amount_is_offered(preview):
     assert {"EUR"} == {row["currency"] for row in result.documents}
 
 
-def test_selection_does_not_omit_a_converted_row_in_silence(preview):
-    text = table("Amount (EUR),Currency", "-91.00,USD", "-1.50,EUR")
-    assert [2] == reported_rows(preview(text, "--where Currency=EUR"))
-    assert [Decimal("-1.50")] == amounts(preview(text, "--where Currency=EUR --skip-rows 2"))
-    assert [-91, Decimal("-1.50")] == amounts(preview(text, "--ignore-columns Currency"))
-
-
 FOREIGN = {
     "split columns": table(SPLIT, "a,5.00,CHF,,", "b,,,150.00,USD", "c,,,7.00,CHF"),
     "one amount column": table("Amount,Dr Ccy,Cr Ccy", "-5.00,CHF,", "+150.00,,USD", "+7.00,,CHF"),
@@ -297,8 +133,8 @@ def test_foreign_amount_is_refused_and_can_be_omitted(text, served, command, ban
     for refused in (line, f"{line} --currency =CHF", f"reconcile {file} --account {bank}"):
         error = command(refused, ExitCode.INPUT).stderr
         assert "USD" in error
-        assert "`--currency =CHF --where currency=CHF`" in error
-    command(f"{line} --currency =CHF --where currency=CHF")
+    advice = re.search(r"`([^`]*--where [^`]+)`", error)[1]
+    command(f"{line} {advice} --closing-balance 2")
     with served.ledger() as ledger:
         assert 2 == ledger.account(bank).balance
 
@@ -307,46 +143,41 @@ def test_foreign_amount_is_refused_and_can_be_omitted(text, served, command, ban
     ("text", "options", "words"),
     [
         (table(SPLIT, "a,5.00,USD,,", "b,,,1.00,USD"), "", "'Debit currency' gives the currency"),
-        (table("Debit (CHF),Credit (USD)", "5.00,", ",1.00"), "", "--where currency=USD"),
+        (table("Debit (CHF),Credit (USD)", "5.00,", ",1.00"), "", "'Credit (USD)' gives the"),
         (table("Amount (USD)", "-5.00"), "--currency none", "gives the currency USD"),
-        (table(SPLIT, "a,5.00,756,,", "b,1.00,840,,"), "", "several currencies: '756', '840'"),
+        (table(SPLIT, "a,5.00,756,,", "b,1.00,840,,"), "", "gives the currency USD"),
         (
             table("Amount,Amount ccy,Balance", "9,USD,9.00", "-1,USD,8.00", "-2,,6.00"),
             "--currency =CHF",
-            "--where currency=USD",
+            "gives the currency USD",
         ),
         (table("Amount,Foreign currency", "-600.00,JPY", "-1.00,CHF"), "", "before a conversion"),
+        (table("Amount,Currency", "-5.00,CHF", "-1.00,US Dollar"), "--currency none", "US DOLLAR"),
         (table("Amount,Fee", "-5.00,1.00 USD"), "--fee Fee", "'Fee' gives the currency USD"),
         (
             table("Amount,Fee,Fee ccy", "-5.00,1.00,USD"),
             "--fee Fee --currency =CHF",
             "'Fee ccy' gives",
         ),
-        (table(SPLIT, "a,9.00,USD,8.00,CHF"), "--where currency=CHF", "amounts in USD and CHF"),
-        (table(SPLIT, "a,9.00,USD,8.00,CHF"), "", "amounts in USD and CHF"),
+        (table(SPLIT, "a,9.00,USD,8.00,CHF"), "--where currency=CHF", "gives the currency USD"),
+        (table(SPLIT, "a,9.00,USD,8.00,CHF"), "", "gives the currency USD"),
     ],
 )
 def test_each_stated_currency_must_be_the_booked_currency(
     text, options, words, command, bank, file
 ):
     file.write_text(text)
-    line = f"import {file} --account {bank} --counter-account {bank}:other {options}"
+    line = f"import {file} --account {bank} --counter-account {bank}:other {options} --balance none"
     assert words in command(line, ExitCode.INPUT).stderr
 
 
-def test_advice_for_a_new_account_names_the_stated_currency(command, bank, file):
+def test_new_account_needs_the_stated_currency(command, bank, file):
     file.write_text(table(SPLIT, "a,5.00,CHF,,", "b,,,7.00,CHF"))
     line = f"import {file} --account {bank}:a --counter-account {bank}:b --open-accounts"
-    advice = re.search(r"Pass `(.*?)`", command(line, ExitCode.INPUT).stderr)[1]
-    command(f"{line} {advice}")
-
-
-def test_selection_asks_about_rows_without_a_currency(preview):
-    text = FOREIGN["only foreign rows have a currency"]
-    options = "--currency =USD --where currency=USD"
-    assert [2, 4] == reported_rows(preview(text, options))
-    assert [150] == amounts(preview(text, f"{options} --skip-rows 2,4"))
-    assert [-5, 150, 7] == amounts(preview(text, f"{options} --keep-rows 2,4"))
+    line += " --balance none"
+    assert "`--currency =" in command(line, ExitCode.INPUT).stderr
+    assert "gives the currency CHF" in command(f"{line} --currency =EUR", ExitCode.INPUT).stderr
+    command(f"{line} --currency =CHF")
 
 
 def test_pegged_asset_can_be_stated_in_its_currency(preview):
@@ -370,7 +201,7 @@ def test_possible_foreign_amount_is_a_question(text, words, preview):
     result = preview(text, "--currency =CHF")
     assert ExitCode.INPUT == result.code
     assert words in result.stderr
-    answer = re.search(r"are in CHF, pass `([^`]+)`", result.stderr)
+    answer = re.search(r"`(--ignore-columns [^`]+)`", result.stderr)
     options = f"--currency =CHF {answer[1]}" if answer else "--currency =USD"
     assert -5 == amounts(preview(text, options))[0]
 
@@ -388,24 +219,6 @@ def test_original_currency_changes_nothing(text, preview):
     assert [-5, -1, -2] == amounts(result)
     assert "USD" not in {one.get("currency") for one in result.documents}
     assert "gives the currency" not in result.stderr
-
-
-@pytest.mark.parametrize("options", ["", "--unsigned credit"])
-@pytest.mark.parametrize(
-    "total",
-    ["All rows,,,,10.00", "2026-03-31,Total,,,10.00", "2026-03-31,Yhteensä,,,10.00"],
-)
-def test_a_total_does_not_make_a_constant_column_a_sign(total, options, preview):
-    rows = ("a,NOR,Ut,1.00", "b,NOR,Inn,2.00", "c,NOR,Ut,3.00", "d,NOR,Ut,4.00")
-    error = preview(table("Text,Country,Art,Amount", *rows) + total, options).stderr
-    assert "--sign-column Country" not in error
-    assert "--sign-column Art" in error
-
-
-def test_a_total_does_not_hide_two_amount_columns(preview):
-    rows = ("NOR,20.00,", "NOR,,8.00", "NOR,1.00,")
-    error = preview(table("Country,Received,Spent", *rows) + "All rows,,21.00,8.00").stderr
-    assert {"--amount", "--debit", "--skip-rows", "--date"} == set(re.findall(r"`(--\S+) ", error))
 
 
 @pytest.mark.parametrize(
@@ -438,7 +251,7 @@ def test_undo_reads_a_backslash_as_0_11_did(text, served, command, bank, file, m
     line = f"import {file} --account {bank} --counter-account {bank}:other --encoding cp932"
     with monkeypatch.context() as patch:
         patch.setattr(FileOptions, "reads_yen", False)
-        command(f"{line} --units major")
+        command(f"{line} --units major --balance none")
     command(f"{line} --undo --yes")
     with served.ledger() as ledger:
         assert 0 == ledger.account(bank).balance
@@ -456,7 +269,7 @@ def test_undo_reads_the_yen_sign(text, served, command, bank, file):
     file.write_bytes(text.encode("cp932"))
     line = f"import {file} --account {bank} --counter-account {bank}:other --encoding cp932"
     line += " --open-accounts --currency =JPY"
-    command(line)
+    command(line if "Balance" in text else f"{line} --balance none")
     command(f"{line} --undo --yes")
     with served.ledger() as ledger:
         assert 0 == ledger.account(bank).balance
@@ -481,7 +294,7 @@ def test_undo_prints_the_errors_of_no_omitted_reading(command, bank, file, monke
     line += " --keep-ids"
     with monkeypatch.context() as patch:
         patch.setattr(FileOptions, "reads_yen", False)
-        command(line)
+        command(f"{line} --balance none")
     undone = command(f"{line} --undo --yes --json")
     assert [2, 3, 4] == sorted(document["line"] for document in undone.documents)
 
@@ -493,7 +306,7 @@ def test_undo_prints_the_errors_of_no_omitted_reading(command, bank, file, monke
 def test_undo_prints_a_note_of_several_readings_once(command, bank, file):
     file.write_bytes(table("Text,Amount", "a,-5", "b,9", "c,-2").encode("cp932"))
     line = f"import {file} --account {bank} --counter-account {bank}:other --encoding cp932"
-    command(f"{line} --skip-rows 3")
+    command(f"{line} --skip-rows 3 --balance none")
     assert 1 == command(f"{line} --skip-rows 3 --undo --yes").stdout.count("skipped row 3")
 
 
@@ -507,59 +320,19 @@ CARD = (
 def test_selection_by_the_currency_column_drops_no_row_of_that_currency(options, preview):
     result = preview(table(*CARD), f"--where currency=CHF {options}")
     assert ExitCode.INPUT == result.code
-    assert "'Transaction currency' has the original currencies" in result.stderr
+    assert "`--ignore-columns 'Transaction currency'`" in result.stderr
     answered = preview(table(*CARD), f"--where currency=CHF {options} --ignore-columns 4")
     assert [Decimal("-9.10"), Decimal("-1.50")] == amounts(answered)
-
-
-@pytest.mark.parametrize(
-    ("text", "advice"),
-    [
-        (table(*CARD), "--where 4=CHF --where 4="),
-        (
-            table("Amount,Amount currency,Currency", "+150.00,USD,CHF", "-1.50,CHF,CHF"),
-            "--where 3=CHF --where 3=",
-        ),
-        (
-            table(f"{SPLIT},Currency", "a,9.10,USD,,,CHF", "b,1.50,CHF,,,CHF", "c,,,2.20,CHF,EUR"),
-            "--where 4=CHF --where 4=",
-        ),
-        (
-            table("Credit (USD),Debit (CHF),Currency", "9.10,,CHF", ",1.50,CHF", ",2.20,EUR"),
-            "--skip-rows ROWS",
-        ),
-    ],
-)
-def test_constant_currency_does_not_override_the_currency_column(text, advice, preview):
-    options = "--currency =CHF --where currency=CHF"
-    result = preview(text, options)
-    assert ExitCode.INPUT == result.code
-    assert "gives the currency USD" in result.stderr
-    assert f"with CHF in column 'Currency', so omit such rows with `{advice}`" in result.stderr
-    answered = preview(text, f"{options} {advice.replace('ROWS', '2,4')}")
-    assert [Decimal("-1.50")] == amounts(answered)
 
 
 CONVERTED = ("a,-9.10,USD,CHF", "b,-1.50,CHF,CHF")
 SELECT_CHF = "--currency =CHF --where currency=CHF"
 
 
-@pytest.mark.parametrize("name", ["Ccy", "Währung", "Devise", "Card currency"])
-def test_selection_asks_if_another_column_has_the_selected_currency(name, preview):
-    text = table(f"Text,Transaction amount,Transaction currency,{name}", *CONVERTED)
-    result = preview(text, SELECT_CHF)
-    assert ExitCode.INPUT == result.code
-    assert f"in column {name!r}, so omit such rows with `--where 4=CHF --where 4=`" in result.stderr
-    omitted = preview(text, f"{SELECT_CHF} --where 4=CHF --where 4=")
-    assert [Decimal("-1.50")] == amounts(omitted)
-    converted = preview(text, f"{SELECT_CHF} --ignore-columns 4")
-    assert [Decimal("-9.10"), Decimal("-1.50")] == amounts(converted)
-
-
 def test_another_currency_column_omits_no_amount_of_the_selected_currency(preview):
     rows = ("a,-1,CHF,EUR", "b,-2,CHF,", "c,-3,USD,USD", "d,-4,CHF,CHF")
     text = table("Text,Amount,Amount ccy,Ccy", *rows)
-    assert "`--ignore-columns Ccy`" in preview(text, SELECT_CHF).error
+    assert "`--ignore-columns Ccy`" in preview(text, SELECT_CHF).stderr
     assert [-1, -2, -4] == amounts(preview(text, f"{SELECT_CHF} --ignore-columns Ccy"))
 
 
@@ -571,7 +344,7 @@ def test_another_currency_column_selects_no_amount_with_a_foreign_code(preview):
 def test_undo_selects_by_another_currency_column(served, command, bank, file):
     file.write_text(table("Text,Transaction amount,Transaction currency,Ccy", *CONVERTED))
     line = f"import {file} --account {bank} --counter-account {bank}:other {SELECT_CHF}"
-    command(f"{line} --ignore-columns 'Transaction currency'")  # books the rows that 0.11.0 did
+    command(f"{line} --ignore-columns 4 --balance none")  # books the rows that 0.11.0 did
     command(f"{line} --undo --yes")
     with served.ledger() as ledger:
         assert 0 == ledger.account(bank).balance
@@ -589,7 +362,7 @@ def test_selection_by_the_currency_column_keeps_the_running_balance(preview):
 def test_undo_selects_by_the_currency_column(options, served, command, bank, file):
     file.write_text(table(*CARD))
     line = f"import {file} --account {bank} --counter-account {bank}:other {options}"
-    command(f"{line} --ignore-columns 'Transaction currency'")
+    command(f"{line} --ignore-columns 4 --balance none")
     command(f"{line} --undo --yes")
     with served.ledger() as ledger:
         assert 0 == ledger.account(bank).balance
@@ -613,19 +386,6 @@ def preview_sheet(tmp_path):
         return run("import", file, *words, *OFFLINE)
 
     return preview_sheet
-
-
-def test_whole_number_in_the_title_of_a_sheet_is_a_balance(preview_sheet):
-    rows = [
-        ("Balance at start", 5000),
-        ("Date", "Text", "Amount"),
-        ("2026-03-01", "Grocer", -58.4),
-        ("2026-03-02", "Rent", -800),
-        ("2026-03-03", "Your balance today", 4141.6),
-    ]
-    result = preview_sheet(rows, "")
-    assert ExitCode.INPUT == result.code
-    assert [5] == reported_rows(result)
 
 
 @pytest.mark.parametrize("code", ["USD", "CHF"])

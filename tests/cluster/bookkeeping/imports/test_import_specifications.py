@@ -50,7 +50,11 @@ def page(number, balances):
 def test_camt_pages_are_joined_by_their_balances(balances):
     first, second, third = (page(*one) for one in enumerate(balances, 1))
     table = read(third + first + second)
-    assert ([(5, 35)], True, []) == (table.periods, table.is_confirmed, table.warnings)
+    assert ([(5, 35)], True, []) == (
+        table.balances.periods,
+        table.balances.is_confirmed,
+        table.warnings(),
+    )
     assert 3 == len(set(ids(first + second + third)))
     with pytest.raises(TableError, match="missing or repeated"):
         opened(first + third)
@@ -101,7 +105,7 @@ def test_statements_are_ordered_by_their_own_dates_and_numbers():
         + swift("F:C260302EUR2,", "M:C260305EUR3,", ":61:260305C1,NTRF", number="2/1")
         + swift("F:C260101EUR1,", "F:C260302EUR2,", ":61:260302C1,NTRF", number="99")
     )
-    assert ([(1, 4)], ("2026-01-02", "2026-03-05")) == (table.periods, table.days)
+    assert ([(1, 4)], ("2026-01-02", "2026-03-05")) == (table.balances.periods, table.days)
 
 
 @pytest.mark.parametrize(
@@ -165,4 +169,6 @@ def test_unsigned_ofx_type_without_a_direction_needs_a_decision(kind):
 @pytest.mark.parametrize(("time", "is_used"), [("000000", True), ("", True), ("180000", False)])
 def test_ofx_period_that_ends_at_midnight_excludes_the_new_day(time, is_used):
     content = ofx().replace("END>20260331", "END>20260401000000")
-    assert is_used == bool(read(content.replace("OF>20260331", f"OF>20260401{time}")).periods)
+    assert is_used == bool(
+        read(content.replace("OF>20260331", f"OF>20260401{time}")).balances.periods
+    )

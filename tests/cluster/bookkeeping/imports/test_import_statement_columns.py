@@ -22,7 +22,7 @@ class Books:
         self._command, self._ledger, self._file = command, ledger, file
         self._prefix = f"books{next(_NUMBERS)}:"
 
-    def run(self, text, options, code=0, verb="import --open-accounts"):
+    def run(self, text, options, code=0, verb="import --open-accounts --balance none"):
         self._file.write_text(text.replace("@", self._prefix), encoding="utf-8")
         options = options.replace("@", self._prefix)
         return self._command(f"{verb} {self._file} --currency =EUR {options}", code)
@@ -31,7 +31,7 @@ class Books:
         """Import rows that have a day, an amount and a counter-account."""
         lines = (f"{date(2026, 3, 1) + timedelta(day)},{n:+}.00,@{to}\n" for day, n, to in rows)
         text = f"Date,Amount,Book\n{''.join(lines)}"
-        return self.run(text, f"--account @{account} --from Book {options}", code)
+        return self.run(text, f"--account @{account} --from Book --keep-rows 2-9 {options}", code)
 
     def balance(self, account="bank"):
         return self._ledger.account(self._prefix + account).balance
@@ -80,13 +80,7 @@ def test_line_matches_its_import_by_the_description(books):
     books.run(text, "--account @bank", verb="reconcile")
 
 
-def test_empty_cell_does_not_hide_a_second_account(books):
-    rows = "2026-03-02,-1.50,Checking\n2026-03-03,-9.00,Savings\n2026-03-04,-2.00,"
-    stopped = books.run(f"Date,Amount,Source Account\n{rows}", OWN, ExitCode.INPUT)
-    assert "Source Account=Savings" in stopped.stderr
-
-
-@pytest.mark.parametrize("name", ["Source Account", "from_account", "Kontoname"])
+@pytest.mark.parametrize("name", ["Account", "Kontoname"])
 def test_two_accounts_are_not_merged(books, name):
     text = f"Date,Amount,{name}\n2026-03-02,-1.50,Checking\n2026-03-03,-9.00,Savings"
     assert f"{name}=Savings" in books.run(text, OWN, ExitCode.INPUT).stderr
@@ -97,32 +91,18 @@ def test_two_accounts_are_not_merged(books, name):
     assert Decimal("-1.50") == books.balance()
 
 
-@pytest.mark.parametrize(
-    ("header", "cells"),
-    [
-        ("Source Account", ["Ada", "Bob", ""]),
-        ("Source Account,Destination Account", ["Ada,Own", "Bob,Own", "Own,Shop"]),
-        ("Source Account,Account", ["Ada,Own", "Bob,Own", "Own,Own"]),
-    ],
-)
-def test_column_of_payers_is_not_asked_about(books, header, cells):
-    rows = "2026-03-02,1.50,{}\n2026-03-03,9.00,{}\n2026-03-04,-2.50,{}".format(*cells)
-    books.run(f"Date,Amount,{header}\n{rows}", OWN)
-    assert 8 == books.balance()
-
-
 @pytest.mark.parametrize("seed", range(8))
 def test_transfer_in_both_statements_counts_once(books, seed):
     rng = random.Random(seed)
     sent = [(12 * at, rng.choice([-50, 50, 70]), "savings") for at in range(rng.randint(1, 3))]
     sent += sent[: rng.randint(0, 1)]
     received = [(day + rng.choice([-5, -1, 1, 5]), -amount, "bank") for day, amount, _ in sent]
-    books.statement("bank", sent, "--keep-rows 2-9")
-    stopped = books.statement("savings", received, "--keep-rows 2-9", ExitCode.ALREADY_THERE)
+    books.statement("bank", sent)
+    stopped = books.statement("savings", received, "", ExitCode.ALREADY_THERE)
     assert "--similar skip" in stopped.stderr
     for _ in range(2):
         rows = [*received, (3, 1, "interest")]
-        books.statement("savings", rows, "--keep-rows 2-9 --similar skip --rest")
+        books.statement("savings", rows, "--similar skip --rest")
     total = sum(amount for _, amount, _ in sent)
     assert (total, 1 - total) == (books.balance(), books.balance("savings"))
 
@@ -165,10 +145,9 @@ def test_advice_about_a_statement_without_its_key_covers_running_balances(books,
         books.statement("other", [(1, -7, "fees"), (2, -50, "bank")])
     text = "Date,Amount,Balance\n2026-03-04,50.00,50.00\n2026-03-05,-1.50,48.50"
     advice = "--skip-rows 2 --balance none"
-    assert f"`{advice}`" in books.run(text, OWN, ExitCode.ALREADY_THERE).stderr
-    answer = "--ignore-columns Balance"
-    assert f"`{answer}`" in books.run(text, f"{OWN} {advice}", ExitCode.INPUT).stderr
-    books.run(text, f"{OWN} {advice} {answer}")
+    stopped = books.run(text, OWN, ExitCode.ALREADY_THERE, verb="import")
+    assert f"`{advice}`" in stopped.stderr
+    books.run(text, f"{OWN} {advice} --closing-balance 48.50")
     assert Decimal("48.50") == books.balance()
 
 

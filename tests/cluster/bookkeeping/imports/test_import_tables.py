@@ -9,6 +9,7 @@ import pytest
 
 from bitnexus.cluster.bookkeeping.imports.amounts import magnitude, split_amount
 from bitnexus.cluster.errors import ExitCode
+from tests.cluster.bookkeeping.imports.offline import with_all_columns
 from tests.node.cli_stage import run
 from tests.node.nowhere import NOWHERE
 from tests.node.workbook_file import write_workbook
@@ -23,7 +24,7 @@ def dry_run(submit, tmp_path):
         if isinstance(content, str):
             file = tmp_path / "table.csv"
             file.write_text(content, encoding="utf-8")
-        return submit(file, "--dry-run", *BANK, *options)
+        return with_all_columns(submit, file, "--dry-run", *BANK, *options)
 
     return dry_run
 
@@ -175,32 +176,15 @@ QUESTIONS = {
     "credit card": ("Text,Amount\na,18.89\nb,10.00 CR\n", ["--unsigned debit"], "-18.89, 10.00"),
     "reversed debit": ("Debit,Credit\n9.00,\n-2.00,\n", ["--unsigned debit"], "-9.00, 2.00"),
     "pending": ("Amount,State\n1.00,done\n2.00,PENDING\n", ["--unsettled skip"], "1.00"),
-    "undated total": ("Text,Amount\na,1.00\nTotal,1.00\n", ["--skip-rows 3"], "1.00"),
-    "unlabelled sum": ("Text,Amount\na,1.00\nb,2.00\n,3.00\n", ["--skip-rows 4"], "1.00, 2.00"),
-    "payee Total": ("Date,Text,Amount\n2026-03-01,TOTAL,-60.00\n", ["--keep-rows 2"], "-60.00"),
     "negative credits": ("Debit,Credit\n9.00,\n,-2.00\n", ["--unsigned debit"], "-9.00, 2.00"),
     "unsuccessful": ("Amount,Status\n1,Done\n2,Unsuccessful\n", ["--unsettled skip"], "1"),
     "reserved": ("Betrag;Info\n1;Umsatz gebucht\n2;Umsatz vorgemerkt\n", ["--unsettled skip"], "1"),
-    "dated balance": (
-        "Date,Text,Amount\n2026-03-01,a,1\n2026-03-31,Kontostand am 31.03.2026,95\n",
-        ["--skip-rows 3"],
-        "1",
-    ),
-    "statement balance": (
-        "Date,Text,Amount\n2026-03-01,Previous statement balance,95\n2026-03-02,a,1\n",
-        ["--skip-rows 2"],
-        "1",
-    ),
-    "sum with an unknown label": (
-        "Date,Text,Amount\n" + "2026-03-01,a,2\n" * 3 + "2026-03-31,March,6\n",
-        ["--skip-rows 5"],
-        "2, 2, 2",
-    ),
     "stray quote": (
         'Date,Text,Amount\n2026-03-01,"Pipe,-1.00\n2026-03-02,Pipe 12",-2.00\n',
         ["--keep-rows 2"],
         "-2.00",
     ),
+    "extra cells": ("Amount,Text\n1.00,a,b\n2.00,c\n", ["--extra-cells join"], "1.00, 2.00"),
     "three digits": ("Text,Amount\na,1.659\n", ["--decimal comma"], "1659"),
 }
 
@@ -218,10 +202,6 @@ def test_error_suggests_the_option_that_settles_it(text, answers, expected, dry_
     ("text", "words"),
     [
         ("Text,Amount,Balance\na,-3,97\nClosing balance,,50\nb,1,90\n", "the balance is 90"),
-        (
-            "Date,Text,Amount,Balance\n2026-03-02,a,-3,97\n2026-03-31,Closing balance,,50\n",
-            "row 3: the balance is 50, but no transaction starts or ends with it",
-        ),
         ("Text,Amount\na,12 50\n", "row 2: Amount: '12 50' is not an amount"),
         ('Text,Amount\n"two\nlines",1\n\nb,x\n', "row 4: Amount: 'x' is not an amount"),
         ("Date,Text,Amount\n2026-03-01,a,1,250.00\n", "row 2: the row has 4 cells"),

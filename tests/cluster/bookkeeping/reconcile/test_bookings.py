@@ -239,7 +239,7 @@ def test_a_transfer_that_is_booked_from_both_statements_is_a_difference(bank):
     bank.lines.append(("03-29", -2500, "Sweep out"))
     book(bank, {"Sweep out": f"book {bank.other}"})
     Path("in.csv").write_text("Date,Text,Amount\n2026-03-30,Sweep in,-2500.00")
-    second = f"import in.csv --account {bank.other} --counter-account {bank.name}"
+    second = f"import in.csv --account {bank.other} --counter-account {bank.name} --balance none"
     bank.command(f"{second} --similar record")
     assert ["ledger_only", "matched"] == statuses(bank.report(CLOSE, DIFFERS))
 

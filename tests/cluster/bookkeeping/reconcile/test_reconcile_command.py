@@ -41,7 +41,7 @@ def save(payments, delay=1):
 
 
 def importing(bank, file="may.csv"):
-    return f"import {file} --account {bank} --counter-account {bank}:other"
+    return f"import {file} --account {bank} --counter-account {bank}:other --balance none"
 
 
 @pytest.mark.parametrize("sign", [1, -1])
@@ -66,7 +66,8 @@ def test_lines_of_the_bank_are_saved_imported_and_then_match(served, command, ba
 @pytest.mark.parametrize("write", [bank_files.camt, bank_files.mt940, bank_files.ofx])
 def test_an_imported_statement_reconciles(command, bank, write):
     Path("file").write_text(write(), encoding="utf-8")
-    command(f"{importing(f'{bank}:kw', 'file')} --open-accounts --opening-from equity")
+    line = importing(f"{bank}:kw", "file").removesuffix("--balance none")
+    command(f"{line} --open-accounts --opening-from equity")
     assert "reconciled as of block" in command(f"reconcile file --account {bank}:kw").stdout
     assert "is in EUR" in command(f"reconcile file --account {bank}", ExitCode.INPUT).stderr
 

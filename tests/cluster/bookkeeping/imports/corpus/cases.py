@@ -48,11 +48,22 @@ class Case(NamedTuple):
     """The right change of `account` on each day."""
     warning: str = "warning: "
     """The text that a warning must contain to be about this case's risk."""
+    opening: Decimal = Decimal(0)
+    """The balance that the bank has before these imports, and that `totals` omits."""
 
 
 def generate(family, seed):
     """Return a case of one of the `FAMILIES`."""
     return FAMILIES[family](random.Random(f"{family} {seed}"))
+
+
+def with_opening(case):
+    """Return a case in which the account already has the bank's earlier balance."""
+    if not case.opening:
+        return case
+    deposit = Entry(date(2026, 1, 5), case.opening, "Deposit")
+    steps = [_list([deposit], []), *case.steps]
+    return Case(steps, case.account, _totals([deposit]) | case.totals, case.warning)
 
 
 def layouts(rng):
@@ -226,7 +237,8 @@ def balance_rows(rng):
     text = layout.write(rows, opening=opening, balance_rows=(first, last))
     step = _statement(layout, entries, options)._replace(text=text)
     opened = [entries[0]._replace(amount=opening)] if layout.has_balance else []
-    return Case([step], "bank", _totals(opened + entries), "may be a balance")
+    case = Case([step], "bank", _totals(opened + entries), "may be a balance")
+    return case if opened else case._replace(opening=opening)
 
 
 def balance_places(rng):
@@ -259,7 +271,7 @@ def balance_places(rng):
         step = step._replace(text=title + step.text)
     elif shape == "list":
         step = step._replace(options=["--from", "=shop", "--to", "=bank", *step.options[4:]])
-    return Case([step], "bank", _totals(entries), "may be a balance")
+    return Case([step], "bank", _totals(entries), "may be a balance", OPENING)
 
 
 def balance_payments(rng):

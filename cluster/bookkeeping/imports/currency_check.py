@@ -1,0 +1,85 @@
+"""Compares the currencies that a table states for its rows with the currency that is booked."""
+
+import shlex
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator
+from itertools import islice
+from typing import Final
+
+from bitnexus.cluster.bookkeeping.imports.amounts import SHARED_SYMBOLS
+from bitnexus.cluster.bookkeeping.imports.currencies import StatedCurrency, title_currency
+from bitnexus.cluster.bookkeeping.imports.errors import Doubt, Proof
+from bitnexus.cluster.bookkeeping.imports.header import split_unit
+from bitnexus.cluster.bookkeeping.imports.layout import Layout
+from bitnexus.consensus.currencies import DECIMALS
+
+_SHOWN: Final = 5
+
+
+class CurrencyCheck:
+    """The currencies that the valid rows of a table state."""
+
+    def __init__(self, layout: Layout) -> None:
+        self._layout = layout
+        self._columns = columns = layout.columns
+        self._rows = 0
+        self._stated: Counter[tuple[str, str | None, StatedCurrency]] = Counter()
+        """How many rows have each account, currency as read, and stated currency."""
+        self._headings = [
+            StatedCurrency(code, f"row {row}", is_certain=False)
+            for row, cells in layout.grid.titles()
+            if row not in layout.grid.skipped and (code := title_currency(cells))
+        ]
+        if unit := split_unit(name := columns.name("balance"))[1]:
+            self._headings.append(StatedCurrency(unit, f"column {name!r}", is_certain=False))
+
+    def add(self, cells: list[str], account: str, currency: str | None) -> None:
+        """Add a row that is read in `currency`, or in its account's currency if that is None."""
+        self._rows += 1
+        stated = list(self._columns.currencies.stated(cells))
+        if "currency" not in self._columns.roles and not any(found.is_certain for found in stated):
+            stated += self._headings
+        if currency and currency not in DECIMALS:  # A named asset, such as DAI, can use any symbol.
+            stated = [found for found in stated if found.code not in SHARED_SYMBOLS]
+        for found in stated:
+            self._stated[account, currency, found] += 1
+
+    def doubts(self, currency_of: Callable[[str], str | None]) -> Iterator[Doubt]:
+        """Yield a question if a column or a title contradicts a booked currency."""
+        foreign: Counter[StatedCurrency] = Counter()
+        own_cells: defaultdict[int | None, set[str]] = defaultdict(set)
+        booked = ""
+        for (account, currency, stated), count in self._stated.items():
+            if (code := currency or currency_of(account)) and stated.contradicts(code):
+                foreign[stated] += count
+                booked = code
+            else:
+                own_cells[stated.column].add(stated.cell)
+        if not foreign:
+            return
+        findings = dict.fromkeys(f"{one.source} gives the currency {one.code}" for one in foreign)
+        text = f"{', '.join(islice(findings, _SHOWN))}, but the rows are read as {booked}. "
+        text += "Such rows need an account in their currency."
+        places = sorted({stated.column for stated in foreign if stated.column is not None})
+        if places:
+            text += self._advice({at: own_cells[at] for at in places}, booked)
+        elif self._columns.currencies.is_per_amount:
+            text += f" Pass `--currency ={booked} --where currency={booked}` to omit them."
+        # If all rows are foreign, their closing balance may be in that currency too.
+        is_partial = bool(places) and foreign.total() < self._rows
+        yield Doubt(text, Proof.CLOSING_BALANCE if is_partial else Proof.NONE)
+
+    def _advice(self, own_cells: dict[int, set[str]], booked: str) -> str:
+        selector, options = self._columns.selector, self._layout.options
+        where = " ".join(
+            f"--where {shlex.quote(f'{selector(at)}={cell}')}"
+            for at, cells in own_cells.items()
+            for cell in sorted({"", booked, *cells})
+        )
+        ignored = shlex.quote(",".join(map(selector, own_cells)))
+        text = (
+            f" Pass `{where}` to omit them, or `--ignore-columns {ignored}` if they are converted."
+        )
+        if options.is_import and self._layout.inference.confirmed and not options.closing_balance:
+            text += " Confirm the answer with `--closing-balance AMOUNT`."
+        return text

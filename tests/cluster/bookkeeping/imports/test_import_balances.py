@@ -1,0 +1,168 @@
+"""Balances decide whether a statement is imported, and every answer is right for the next file."""
+
+import itertools
+import re
+from decimal import Decimal
+
+import pytest
+
+from bitnexus.cluster.errors import ExitCode
+
+HEADER = "Date,Text,Amount,Currency\n"
+ROWS = "2026-03-02,Invoice,250.00,EUR\n2026-03-03,Rent,-400.00,EUR\n2026-03-09,Fuel,-60.50,EUR\n"
+TAX = "2026-03-20,Tax,-600.00,EUR\n"
+STATED = {
+    "rows": HEADER
+    + "2026-03-01,Opening balance,1000.00,EUR\n{}2026-03-31,Closing balance,189.50,EUR",
+    "around": f'Neuer Kontostand,"189.50 EUR"\n\n{HEADER}{{}}\nAlter Kontostand,1000.00 EUR',
+    "titles": f"Opening balance: 1000.00\nClosing balance: 189.50\n{HEADER}{{}}",
+}
+_NUMBERS = itertools.count()
+
+
+class Bank:
+    """A new account, and the imports into it."""
+
+    def __init__(self, command, ledger, directory):
+        self.command = command
+        self.ledger = ledger
+        self.file = directory / "statement.csv"
+        self.name = f"balances{next(_NUMBERS)}"
+        for name in (self.name, f"{self.name}:other"):
+            ledger.open_account(name, currency="EUR", floor=None)
+
+    def load(self, text, options="", code=0, encoding="utf-8"):
+        self.file.write_text(text, encoding=encoding)
+        accounts = f"--account {self.name} --counter-account {self.name}:other"
+        return self.command(f"import {self.file} {accounts} {options}", code)
+
+    def refuse(self, text, options="", **more):
+        before = self.balance
+        error = self.load(text, options, ExitCode.INPUT, **more).stderr
+        assert before == self.balance
+        return error
+
+    def deposit(self, amount, day="2026-01-05"):
+        self.ledger.transfer(f"{self.name}:other", self.name, amount, "EUR", date=day)
+
+    @property
+    def balance(self):
+        return self.ledger.account(self.name).balance
+
+
+@pytest.fixture
+def bank(served, command, tmp_path):
+    with served.ledger() as ledger:
+        yield Bank(command, ledger, tmp_path)
+
+
+@pytest.mark.parametrize("text", STATED.values(), ids=STATED)
+def test_stated_balances_are_checked(text, bank):
+    opening = f"--opening-from {bank.name}:other"
+    assert "The difference is 600.00" in bank.refuse(text.format(ROWS), opening)
+    assert "`--opening-from ACCOUNT`" in bank.refuse(text.format(ROWS + TAX))
+    assert "matches the file" in bank.load(text.format(ROWS + TAX), opening).stdout
+    assert Decimal("189.50") == bank.balance
+    bank.load(text.format(ROWS + TAX), f"{opening} --undo --yes")
+    assert 0 == bank.balance
+
+
+def test_statement_without_balances_needs_a_closing_balance(bank):
+    assert "`--closing-balance AMOUNT`" in bank.refuse(HEADER + ROWS)
+    assert "a debt is negative" in bank.refuse(HEADER + ROWS, "--closing-balance 210.50")
+    assert "matches the file" in bank.load(HEADER + ROWS, "--closing-balance -210.50").stdout
+
+
+def test_opening_balance_is_never_computed_from_the_amounts(bank):
+    options = f"--closing-balance 500.00 --opening-from {bank.name}:other"
+    assert "The difference is 710.50" in bank.refuse(HEADER + ROWS, options)
+
+
+def test_closing_row_reveals_a_missing_month(bank):
+    bank.deposit("1600.00")
+    text = f"{HEADER}{ROWS}2026-03-31,Closing balance,2989.50,EUR"
+    assert "The difference is 1600.00" in bank.refuse(text)
+    assert "the file closes with 2989.50" in bank.refuse(text, "--closing-balance 1389.50")
+
+
+@pytest.mark.parametrize(
+    ("closing", "cause"),
+    [
+        ("850.00", "Row 4 has that amount"),
+        ("1589.50", "the sign of row 3 is reversed"),
+        ("1210.50", "`--unsigned debit`"),
+    ],
+)
+def test_error_names_the_cause_of_a_difference(closing, cause, bank):
+    bank.deposit("1000.00")
+    assert cause in bank.refuse(HEADER + ROWS, f"--closing-balance {closing}")
+
+
+@pytest.mark.parametrize("options", ["--closing-balance -210.50", "--balance none"])
+def test_words_of_a_row_cause_no_question(options, bank):
+    bank.load(HEADER + ROWS.replace("Rent", "NEW BALANCE STORE 112"), options)
+    assert Decimal("-210.50") == bank.balance
+
+
+def test_saved_answer_about_balance_rows_is_right_for_the_next_file(bank, tmp_path):
+    bank.deposit("1000.00")
+    march = f"{HEADER}2026-03-01,Algseis March 1,1000.00,EUR\n{ROWS}"
+    march += "2026-03-31,Lõppseis March 31,789.50,EUR"
+    labels = re.findall(r"--balance-rows '?(\w+)", bank.refuse(march, "--closing-balance 789.50"))
+    assert ["Algseis", "Lõppseis"] == labels[:2]
+    mapping = tmp_path / "bank.toml"
+    mapping.write_text(f"balance_rows = {labels[:2]}", encoding="utf-8")
+    bank.load(march, f"--mapping {mapping}")
+    april = "2026-04-01,Algseis April 1,789.50,EUR\n2026-04-02,Tax,-600.00,EUR\n"
+    april += "2026-04-30,Lõppseis April 30,189.50,EUR"
+    bank.load(HEADER + april, f"--mapping {mapping}")
+    assert Decimal("189.50") == bank.balance
+
+
+def test_mapping_with_row_numbers_only_undoes(bank, tmp_path):
+    (mapping := tmp_path / "bank.toml").write_text('skip_rows = "3"')
+    assert "--skip-rows" in bank.load(HEADER + ROWS, f"--mapping {mapping}", ExitCode.CONFIG).stderr
+    bank.load(HEADER + ROWS, "--skip-rows 3 --balance none")
+    bank.load(HEADER + ROWS, f"--mapping {mapping} --undo --yes")
+    assert 0 == bank.balance
+
+
+@pytest.mark.parametrize("text", [HEADER + ROWS, *(one.format(ROWS) for one in STATED.values())])
+def test_file_that_was_imported_without_a_check_is_known_and_can_be_undone(text, bank):
+    bank.load(text, "--balance none")  # the reading of version 0.13
+    assert "3 known rows" in bank.load(text, code=ExitCode.ALREADY_THERE).stderr
+    assert "3 reversed" in bank.load(text, "--undo --yes").stdout
+
+
+@pytest.mark.parametrize(("day", "code"), [("03-30", 0), ("04-03", ExitCode.ALREADY_THERE)])
+def test_balance_shows_that_a_row_is_new_unless_the_equal_entry_is_later(day, code, bank):
+    bank.ledger.transfer(bank.name, f"{bank.name}:other", "3.50", "EUR", date=f"2026-{day}")
+    bank.load(
+        f"{HEADER}2026-04-01,Cafe,-3.50,EUR", f"--closing-balance {-3.5 if code else -7}", code
+    )
+
+
+def test_one_error_lists_the_encoding_with_the_other_questions(bank):
+    text = "Buchungstag;Mandatsdatum;Größe;Empfänger\n17.03.2026;13.09.2021;-19,99;Müller\n"
+    error = bank.refuse(text, encoding="cp1252")
+    offers = ["--encoding NAME", "--amount 3", "--date Buchungstag", "--closing-balance AMOUNT"]
+    assert [] == [offer for offer in offers if f"`{offer}`" not in error]
+    answers = "--encoding cp1252 --amount 3 --date Buchungstag --closing-balance -19.99"
+    bank.load(text, answers, encoding="cp1252")
+
+
+def test_payment_that_was_booked_as_a_charge_is_reported_and_corrected(bank):
+    text = "Date,Text,Amount,Type\n2026-03-02,Paper,140.25,\n2026-03-15,Thank you,900.00,CR\n"
+    right = "--sign-column Type --debit-values empty"
+    assert f"`{right}`" in bank.refuse(text, "--unsigned debit --closing-balance 759.75")
+    bank.load(text, "--unsigned debit --balance none")  # the reading of version 0.8
+    assert "row 3: " in bank.load(text, f"{right} --balance none", ExitCode.REFUSED).stderr
+    bank.load(text, "--unsigned debit --undo --yes")
+    bank.load(text, f"{right} --closing-balance 759.75")
+
+
+def test_card_balance_in_credit_confirms_the_amounts(bank):
+    rows = ["10.00,60.00", "14.50,74.50", "100.00CR,25.50CR", "30.00,4.50"]
+    text = "Date,Amount,Balance\n" + "".join(f"2026-03-15,{row}\n" for row in rows)
+    bank.load(text, f"--unsigned debit --opening-from {bank.name}:other")
+    assert Decimal("-4.50") == bank.balance
