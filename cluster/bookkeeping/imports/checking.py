@@ -138,7 +138,7 @@ def _check_ends(
         found = found._replace(periods=periods, has_closing=True)
     starts = set(map(rounded, openings.possible))
     if opened := [period for period in found.periods if rounded(period.opening) in starts]:
-        return found._replace(periods=opened, has_opening=True)
+        return found._replace(periods=opened, has_opening=bool(movements))
     is_debt = found.is_running and _has_size(found.periods[0].opening, openings.certain)
     if openings.certain and found.has_closing and not is_debt:
         return mismatch(openings.certain[0], found.periods[-1].closing)

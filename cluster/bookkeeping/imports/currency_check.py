@@ -65,6 +65,8 @@ class CurrencyCheck:
             text += self._advice({at: own_cells[at] for at in places}, booked)
         elif self._columns.currencies.is_per_amount:
             text += f" Pass `--currency ={booked} --where currency={booked}` to omit them."
+        elif any(stated.source.startswith("row") for stated in foreign):
+            text += " If a title does not apply to them, omit it with `--skip-rows ROWS`."
         # If all rows are foreign, their closing balance may be in that currency too.
         is_partial = bool(places) and foreign.total() < self._rows
         yield Doubt(text, Proof.CLOSING_BALANCE if is_partial else Proof.NONE)

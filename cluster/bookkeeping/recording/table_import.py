@@ -9,6 +9,7 @@ from typing import BinaryIO, Literal, NoReturn, Protocol
 
 from bitnexus.cluster.bookkeeping.imports.entries import Fault, batches
 from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
+from bitnexus.cluster.bookkeeping.imports.header import used_width
 from bitnexus.cluster.bookkeeping.imports.lookups import committed, read_rights
 from bitnexus.cluster.bookkeeping.imports.matching import (
     Match,
@@ -103,8 +104,10 @@ class TableImport:
 
     def _questions(self) -> list[str]:
         """A record consists of its columns, so none is omitted unless the user lists it."""
-        columns = self._table.columns
-        unlisted = [at for at in self._table.unrecorded.values() if at not in columns.ignored]
+        columns, grid = self._table.columns, self._table.layout.grid
+        width = max([grid.width, *map(used_width, grid.sample)])
+        unrecorded = self._table.unrecorded.values()
+        unlisted = [at for at in unrecorded if at < width and at not in columns.ignored]
         names = shlex.quote(",".join(map(columns.selector, unlisted)))
         text = (
             f"Recorded columns cannot be erased. List the columns to record in `--metadata-columns "
@@ -285,9 +288,11 @@ class TableImport:
         """Return the options that record or omit the rows that may be recorded already."""
         listed = ",".join(map(str, rows))
         skipped = shlex.quote(",".join(filter(None, [self._table.options.skip_rows, listed])))
-        if self._table.balances.is_running or self._table.balances.has_opening:
-            # The file's balances include the omitted rows.
+        balances = self._table.balances
+        if balances.is_running or balances.has_opening:  # The balances include the omitted rows.
             skipped += " --balance none"
+            if self._table.needs_balances and balances.periods:
+                skipped += f" --closing-balance {balances.periods[0].closing:f}"
         return f"`--new-rows {listed}` records these rows, and `--skip-rows {skipped}` omits them."
 
     def _report_omitted(self, rows: Container[int]) -> None:

@@ -571,7 +571,8 @@ class TransferImport(TableImport):
         if history is None or history.has_later or self.matches.conflicts or self._wanted.again:
             return False
         doubted = exact_sum(row.amount for row in self._rows() if row.line in similar)
-        if not (table.needs_balances and table.balances.has_closing) or (similar and not doubted):
+        is_checked = table.needs_balances and table.is_dated and table.balances.has_closing
+        if not is_checked or (similar and not doubted):
             return False
         reached = self._reached(history)
         closings = {rounded(period.closing) for period in table.balances.periods}

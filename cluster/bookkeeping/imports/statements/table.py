@@ -39,7 +39,7 @@ _HEADER: Final = ["date", "amount", "balance", *_DETAILS, "remittance"]
 _ACCEPTED_OPTIONS: Final = frozenset(
     {"user", "kind", "account", "counter_account", "bank_account", "source", "encoding"}
     | {"currency", "balance", "unsettled", "skip_rows", "new_rows", "id_from"}
-    | {"closing_balance", "metadata_columns"}
+    | {"closing_balance", "metadata_columns", "ignore_columns"}
 )
 
 

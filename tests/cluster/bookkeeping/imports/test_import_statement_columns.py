@@ -144,10 +144,10 @@ def test_advice_about_a_statement_without_its_key_covers_running_balances(books,
         patch.setattr(transfer_recording, "STATEMENT_KEY", "lacking in version 0.9.0")
         books.statement("other", [(1, -7, "fees"), (2, -50, "bank")])
     text = "Date,Amount,Balance\n2026-03-04,50.00,50.00\n2026-03-05,-1.50,48.50"
-    advice = "--skip-rows 2 --balance none"
+    advice = "--skip-rows 2 --balance none --closing-balance 48.50"
     stopped = books.run(text, OWN, ExitCode.ALREADY_THERE, verb="import")
     assert f"`{advice}`" in stopped.stderr
-    books.run(text, f"{OWN} {advice} --closing-balance 48.50")
+    books.run(text, f"{OWN} {advice}")
     assert Decimal("48.50") == books.balance()
 
 
