@@ -629,6 +629,8 @@ class TransferImport(TableImport):
             f"`bitnexus transfer --memo {OPENING_MEMO!r} --date DATE`"
         )
         text = explain_difference(table.layout, table.movements, period, f"balance of {name}")
+        if table.options.closing_balance is None:
+            text += " To use another balance, pass `--balance none --closing-balance AMOUNT`."
         return " ".join([text, *doubts, advice])
 
     def _refuse(self, detail: str) -> NoReturn:

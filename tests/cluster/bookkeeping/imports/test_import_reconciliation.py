@@ -28,7 +28,7 @@ def load(command, bank, tmp_path):
         options = f"--opening-from {bank}-equity" if options is None else options
         accounts = f"--account {bank} --counter-account {bank}-other --open-accounts"
         result = command(f"import {file} {accounts} --currency =EUR {options}", code)
-        assert "--balance none" not in result.stderr
+        assert "`--balance none`" not in result.stderr
         return result
 
     return load

@@ -73,6 +73,7 @@ def _answers(output, added, closing):
     """Return the options for each next attempt. The user knows the facts that an error asks for."""
     known = {
         "--closing-balance AMOUNT": ["--closing-balance", closing],
+        "--balance none --closing-balance AMOUNT": [*_NO_BALANCE, "--closing-balance", closing],
         "--opening-from ACCOUNT": ["--opening-from", "equity"],
         "--account NAME": ["--account", "bank", "--counter-account", "shop"],
         "--currency =CODE": ["--currency", "=EUR"],
