@@ -17,7 +17,7 @@ from bitnexus.node.config import CHAIN_DIRECTORY, LOCK_FILE, ConfigError, load_c
 from bitnexus.node.peers.http_place import local_address
 from bitnexus.node.peers.probe import probe
 from bitnexus.node.recovery.bootstrap import remembers
-from bitnexus.node.recovery.repository.divergence import has_transactions
+from bitnexus.node.recovery.copies.compare import has_transactions
 from bitnexus.node.system.files.chain_origin import is_copy
 from bitnexus.node.system.files.saved_alarms import load_alarms
 from bitnexus.storage.chain.store import ChainStore

@@ -5,8 +5,7 @@ copy has been compared and every other check has passed.
 """
 
 from array import array
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator
 from functools import cached_property
 from typing import IO, Final
 
@@ -16,30 +15,12 @@ from bitnexus.consensus.block import HASH_BYTES, Block, decode_block
 from bitnexus.consensus.membership.changes import change_kind, is_roster_change
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.keys.chain_tokens import TokenRecord, records_in
+from bitnexus.node.recovery.copies.copy import Span
 from bitnexus.storage.chain.contract import Chain
 from bitnexus.storage.chain.sealers import is_signed
 
 _LENGTH_BYTES: Final = 4
 _SAVE_BYTES: Final = 8 << 20
-
-
-@dataclass(frozen=True, slots=True)
-class Span:
-    """A number of consecutive blocks, and the number of transactions in them."""
-
-    blocks: int = 0
-    transactions: int = 0
-    tokens: Sequence[TokenRecord] = field(default=(), compare=False, repr=False)
-    """The token records among the transactions. Only a repository's span lists them."""
-
-
-@dataclass(frozen=True, slots=True)
-class Fork:
-    """A copy and a chain that have different blocks from index `first` on."""
-
-    first: int
-    in_copy: Span
-    in_chain: Span
 
 
 class Tail:

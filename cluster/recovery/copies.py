@@ -4,31 +4,33 @@ A recovery takes every block of these copies that continues its chain. It refuse
 other block, or to continue with an unreadable copy, unless an option has accepted that loss.
 """
 
+import asyncio
 import shlex
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from bitnexus.cluster.errors import CommandError, ExitCode, postgres_errors
 from bitnexus.cluster.offline.chain_builder import ChainRefusedError
-from bitnexus.cluster.offline.postgres_tail import (
-    extend_from_postgres,
-    find_postgres_fork,
-    loss_in_postgres,
-)
-from bitnexus.cluster.offline.repository_tail import RepositoryTail
-from bitnexus.cluster.offline.tail import Fork, Span, Tail
+from bitnexus.cluster.offline.tail import Tail
 from bitnexus.cluster.output import counted, warn
 from bitnexus.node.config import NodeConfig
+from bitnexus.node.recovery.copies.compare import search
+from bitnexus.node.recovery.copies.copy import Branch, Copy, Empty, Forked, GapError, Span
+from bitnexus.node.recovery.copies.postgres import PostgresCopy
+from bitnexus.node.recovery.copies.repository import RepositoryCopy
 from bitnexus.node.recovery.repository.errors import (
     DamagedRepositoryError,
     RepositoryError,
     RepositoryUnavailableError,
 )
 from bitnexus.node.recovery.repository.repository import Repository, open_repository
+from bitnexus.storage.errors import StorageError
 
+_IGNORED_TIMEOUT_S: Final = 2.0
+"""How long a recovery waits for a database that the operator has chosen to ignore."""
 _FORKED: Final = (
     "The history has forked, so discard neither branch "
     "(docs/operate/forced-recovery.md#a-forked-history)"
@@ -38,7 +40,7 @@ _FROM_POSTGRES: Final = (
 )
 
 
-class _GapError(RepositoryError):
+class _MissingSegmentError(RepositoryError):
     """A missing or damaged segment precedes readable blocks."""
 
 
@@ -58,7 +60,7 @@ class Copies:
     """The reason why the repository prevents the recovery."""
 
 
-def compare_copies(
+async def compare_copies(
     tail: Tail,
     config: NodeConfig,
     *,
@@ -77,33 +79,33 @@ def compare_copies(
     reading = partial(_accepted_failures, copies) if ignores_repository else _repository_refusals
     if restored is not None:
         with reading():
-            _extend(RepositoryTail(restored, tail))
+            await _take_repository(RepositoryCopy(restored, tail.cluster_id), tail)
     if location is not None:
         with reading():
-            repository = _compare_repository(location, tail, copies, retries=not ignores_repository)
+            repository = await _open_repository(
+                location, tail, copies, retries=not ignores_repository
+            )
     if copies.refusal is not None:
         return copies
     if cut_short is not None:
-        if (loss := _loss_after_until(tail, cut_short, repository)) is not None:
+        if (loss := await _loss_after_until(tail, cut_short, repository)) is not None:
             copies.discarded["--until"] = loss
         repository = None
     if dsn is not None:
-        _compare_postgres(dsn, tail)  # before the first new block starts a long audit
         if repository is not None:
+            await _compare_postgres(dsn, tail)  # before the first new block starts a long audit
             # Segments are faster to read than rows, but PostgreSQL may have a lost segment.
             with reading():
-                _extend(repository, may_have_gap=True)
-            _compare_postgres(dsn, tail)
+                await _take_repository(repository, tail, may_have_gap=True)
         first = tail.last_index + 1
-        with _postgres_refusals():
-            extend_from_postgres(dsn, tail)
+        await _compare_postgres(dsn, tail, extends=True)
         copies.postgres = tail.span_from(first)
     if repository is not None:
         with reading():
-            _take_rest(repository, copies)
-        _count_repository(repository, tail, copies)
+            await _take_rest(repository, tail, copies)
+        await _count_repository(repository, tail, copies)
     ignored = config.postgres_dsn if ignores_postgres else None
-    if ignored is not None and (loss := loss_in_postgres(ignored, tail)) is not None:
+    if ignored is not None and (loss := await _loss_in_postgres(ignored, tail)) is not None:
         copies.discarded["--ignore-postgres"] = loss
     return copies
 
@@ -135,42 +137,68 @@ def span_text(span: Span, block: str = "block") -> str:
     return f"{counted(span.blocks, block)} with {counted(span.transactions, 'transaction')}"
 
 
-def _loss_after_until(
-    tail: Tail, source: Repository, configured: RepositoryTail | None
+async def _loss_after_until(
+    tail: Tail, source: Repository, configured: RepositoryCopy | None
 ) -> Span | None:
     """Return the larger loss of the restored and the configured repository, if either is known."""
-    losses, first = [], tail.last_index + 1
-    with suppress(RepositoryError):
-        losses.append(RepositoryTail(source, tail).span_from(first))
-    if configured is not None:
+    losses = []
+    for copy in filter(None, (RepositoryCopy(source, tail.cluster_id), configured)):
         with suppress(RepositoryError):
-            losses.append(configured.span_from(first))
+            losses.append(await copy.span_from(tail.last_index + 1))
     return max(losses, key=lambda loss: (loss.transactions, loss.blocks), default=None)
 
 
-def _compare_repository(
+async def _loss_in_postgres(dsn: str, tail: Tail) -> Span | None:
+    """Count the blocks that only the database has. Return None if it does not respond quickly."""
+    copy = PostgresCopy(dsn, tail.cluster_id)
+    with suppress(TimeoutError, StorageError, *copy.errors):
+        async with asyncio.timeout(_IGNORED_TIMEOUT_S), aclosing(copy):
+            found = await search(copy, tail.last_index, tail.hash_at)
+            return await copy.span_from(found.first) if isinstance(found, Branch) else Span()
+    return None
+
+
+async def _open_repository(
     location: str, tail: Tail, copies: Copies, *, retries: bool
-) -> RepositoryTail:
+) -> RepositoryCopy:
     """Open the repository, and record whether it is empty or differs. Raises RepositoryError."""
     opened = open_repository(location)
     if not retries and opened.objects.is_unreachable():
         raise RepositoryUnavailableError(f"{location} accepts no connection")
-    repository = RepositoryTail(opened, tail)
-    copies.is_repository_empty = repository.is_empty
-    if (fork := repository.find_fork()) is not None:
-        copies.refusal = _repository_fork_text(location, fork)
+    repository = RepositoryCopy(opened, tail.cluster_id)
+    await _compare_repository(repository, tail, copies)
     return repository
 
 
-def _take_rest(repository: RepositoryTail, copies: Copies) -> None:
+async def _compare_repository(repository: RepositoryCopy, tail: Tail, copies: Copies) -> None:
+    found = await search(repository, tail.last_index, tail.hash_at)
+    copies.is_repository_empty = isinstance(found, Empty)
+    if isinstance(found, Forked):
+        in_copy = await repository.span_from(found.first)
+        in_chain = tail.span_from(found.first)
+        if not in_copy.transactions:  # that is certain only if the whole branch is readable
+            try:
+                async for _ in repository.blocks(found.first, found.end.index):
+                    pass
+            except GapError as error:
+                raise DamagedRepositoryError(
+                    repository.location, error.index, error.what
+                ) from error
+        text = f"{repository.location} {_fork_text(found.first, in_copy, in_chain)}"
+        copies.refusal = (
+            f"{text}. {_repository_fork_advice(repository.location, in_copy, in_chain)}"
+        )
+
+
+async def _take_rest(repository: RepositoryCopy, tail: Tail, copies: Copies) -> None:
     """Add the repository's remaining blocks, which may follow blocks from PostgreSQL."""
-    if copies.postgres and copies.postgres.blocks and (fork := repository.find_fork()) is not None:
-        copies.refusal = _repository_fork_text(repository.location, fork)
-    else:
-        _extend(repository)
+    if copies.postgres and copies.postgres.blocks:
+        await _compare_repository(repository, tail, copies)
+    if copies.refusal is None:
+        await _take_repository(repository, tail)
 
 
-def _count_repository(repository: RepositoryTail, tail: Tail, copies: Copies) -> None:
+async def _count_repository(repository: RepositoryCopy, tail: Tail, copies: Copies) -> None:
     """Record the blocks that the repository has added, and its readable blocks that are lost."""
     added, from_postgres = tail.span_from(tail.first_index), copies.postgres or Span()
     copies.repository = Span(
@@ -178,17 +206,31 @@ def _count_repository(repository: RepositoryTail, tail: Tail, copies: Copies) ->
     )
     if copies.repository_error is not None:
         with suppress(RepositoryError):
-            if (loss := repository.span_from(tail.last_index + 1)).blocks:
+            if (loss := await repository.span_from(tail.last_index + 1)).blocks:
                 copies.discarded["--ignore-repository"] = loss
 
 
-def _extend(repository: RepositoryTail, *, may_have_gap: bool = False) -> None:
+async def extend(copy: Copy, tail: Tail, last: int) -> None:
+    """Add a copy's newer blocks up to `last`. Raises GapError, ChainRefusedError, `copy.errors`."""
+    async with aclosing(copy.blocks(tail.last_index + 1, last)) as blocks:
+        async for block in blocks:
+            tail.add(block)
+
+
+async def _take_repository(
+    repository: RepositoryCopy, tail: Tail, *, may_have_gap: bool = False
+) -> None:
     """Add the repository's newer blocks. Raises RepositoryError or CommandError."""
+    if (end := await repository.end()) is None:
+        return
     try:
-        repository.extend()
-    except DamagedRepositoryError as error:
+        await extend(repository, tail, end.index)
+    except GapError as error:
+        if not end.hash and error.index >= end.index:
+            detail = f"{repository.location}: the newest segment {error.what}"
+            raise RepositoryUnavailableError(detail) from error
         if not may_have_gap:
-            raise _GapError(_not_appended(repository, error)) from error
+            raise _MissingSegmentError(_not_appended(repository, error)) from error
     except ChainRefusedError as error:
         raise CommandError(
             f"{_not_appended(repository, error)}. Nothing was changed. Restore that segment. To "
@@ -198,15 +240,12 @@ def _extend(repository: RepositoryTail, *, may_have_gap: bool = False) -> None:
         ) from error
 
 
-def _not_appended(
-    repository: RepositoryTail, error: ChainRefusedError | DamagedRepositoryError
-) -> str:
+def _not_appended(repository: RepositoryCopy, error: ChainRefusedError | GapError) -> str:
     detail = f"block {error.index} cannot be appended: {error.what}"
     return f"{repository.location} has newer blocks, but {detail}"
 
 
-def _repository_fork_text(location: str, fork: Fork) -> str:
-    found = f"{location} differs from the chain at block {fork.first}: {_branches_text(fork)}"
+def _repository_fork_advice(location: str, in_copy: Span, in_chain: Span) -> str:
     restore = (
         "move the node's `chain` directory aside, and recover with "
         f"--from-backup {shlex.quote(location)}"
@@ -215,28 +254,34 @@ def _repository_fork_text(location: str, fork: Fork) -> str:
         "keep the repository, set backup_repository in node.toml to a new location, and pass "
         "--ignore-repository"
     )
-    if not fork.in_chain.transactions:
-        return f"{found}. To keep the repository's blocks, {restore}"
-    if not fork.in_copy.transactions:
-        return f"{found}. --from-backup would discard the chain's transactions. Instead, {replace}"
-    return f"{found}. {_FORKED}"
+    if not in_chain.transactions:
+        return f"To keep the repository's blocks, {restore}"
+    if not in_copy.transactions:
+        return f"--from-backup would discard the chain's transactions. Instead, {replace}"
+    return _FORKED
 
 
-def _branches_text(fork: Fork) -> str:
+def _fork_text(first: int, in_copy: Span, in_chain: Span) -> str:
     return (
-        f"from there on, the copy has {span_text(fork.in_copy)}, and the chain has "
-        f"{span_text(fork.in_chain)}"
+        f"differs from the chain at block {first}: from there on, the copy has "
+        f"{span_text(in_copy)}, and the chain has {span_text(in_chain)}"
     )
 
 
-def _compare_postgres(dsn: str, tail: Tail) -> None:
+async def _compare_postgres(dsn: str, tail: Tail, *, extends: bool = False) -> None:
+    """Refuse a fork. With `extends`, add the database's newer blocks."""
     with _postgres_refusals():
-        if (fork := find_postgres_fork(dsn, tail)) is not None:
-            found = f"PostgreSQL differs from the chain at block {fork.first}"
-            found += f": {_branches_text(fork)}"
-            if fork.in_copy.transactions:
-                found += f". {_FORKED if fork.in_chain.transactions else _FROM_POSTGRES}"
-            raise CommandError(found, ExitCode.POSTGRES)
+        async with aclosing(PostgresCopy(dsn, tail.cluster_id)) as copy:
+            found = await search(copy, tail.last_index, tail.hash_at)
+            if isinstance(found, Forked):
+                in_copy = await copy.span_from(found.first)
+                in_chain = tail.span_from(found.first)
+                text = f"PostgreSQL {_fork_text(found.first, in_copy, in_chain)}"
+                if in_copy.transactions:
+                    text += f". {_FORKED if in_chain.transactions else _FROM_POSTGRES}"
+                raise CommandError(text, ExitCode.POSTGRES)
+            if extends and isinstance(found, Branch):
+                await extend(copy, tail, found.end.index)
 
 
 @contextmanager
@@ -244,7 +289,7 @@ def _repository_refusals() -> Iterator[None]:
     """Explain why a repository whose newer blocks cannot be taken stops the recovery."""
     try:
         yield
-    except _GapError as error:
+    except _MissingSegmentError as error:
         raise CommandError(
             f"{error}. Nothing was changed. Restore that segment. To discard the blocks from there "
             "on, pass --ignore-repository",
@@ -277,5 +322,5 @@ def _postgres_refusals() -> Iterator[None]:
             yield
     except CommandError as error:
         raise CommandError(f"{error}. {advice}", error.exit_code) from error
-    except ChainRefusedError as error:
+    except (ChainRefusedError, GapError) as error:
         raise CommandError(f"PostgreSQL: {error}. {advice}", ExitCode.VERIFY_FAILED) from error

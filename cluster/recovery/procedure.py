@@ -3,6 +3,7 @@
 A recovery locks the data directory, and audits the whole chain unless the audit is deferred.
 """
 
+import asyncio
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -328,7 +329,7 @@ def _verify(
             cut_short = source.repository
         elif not request.ignores_responding:  # in a drill, production keeps the newer blocks
             restored = source.repository
-    copies = compare_copies(
+    comparing = compare_copies(
         tail,
         config,
         ignores_postgres=request.ignores_postgres,
@@ -336,6 +337,7 @@ def _verify(
         restored=restored,
         cut_short=cut_short,
     )
+    copies = asyncio.run(comparing)
     if copies.is_repository_empty and not (request.ignores_repository or request.until):
         refusal = empty_repository(str(config.backup_repository))
         if request.is_confirmed:

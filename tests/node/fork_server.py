@@ -24,7 +24,7 @@ from bitnexus.node.system.aio import child_process
 MODULES = (
     "bitnexus.node.index.process",
     "bitnexus.node.index.date_process",
-    "bitnexus.node.recovery.repository.process",
+    "bitnexus.node.recovery.copies.backup_process",
 )
 
 

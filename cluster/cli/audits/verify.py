@@ -70,7 +70,7 @@ from bitnexus.storage.errors import (
     StoreMissingError,
 )
 from bitnexus.storage.paths import exists
-lazy from bitnexus.cluster.offline.postgres_tail import ExtendedChain
+lazy from bitnexus.cluster.offline.extended_chain import ExtendedChain
 lazy from bitnexus.storage.postgres.checkpoint import CheckpointStore
 lazy from bitnexus.storage.postgres.compare import compare
 

@@ -10,7 +10,6 @@ import typer
 from bitnexus.cluster.cli.node_options import LOCATION, JsonOption, UntilOption
 from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.cluster.offline.restore import open_source
-from bitnexus.cluster.offline.tail import Span
 from bitnexus.cluster.output import print_line, write_json
 from bitnexus.cluster.recovery.copies import span_text
 from bitnexus.cluster.recovery.procedure import (
@@ -22,6 +21,7 @@ from bitnexus.cluster.recovery.procedure import (
 from bitnexus.cluster.recovery.tokens import RecoveredTokens
 from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX
+from bitnexus.node.recovery.copies.copy import Span
 
 InsistOption = Annotated[
     bool,

@@ -18,7 +18,6 @@ from bitnexus.node.proofs.recoveries import (
     decode_evidence,
     encode_evidence,
 )
-from bitnexus.node.recovery.repository.divergence import repository_divergence
 from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
 from bitnexus.node.recovery.repository.repository import REWRITE_ADVICE, Repository
 from bitnexus.node.system.files.directory_sync import sync_directory
@@ -97,8 +96,8 @@ def publish_recovery(repository: Repository, chain: Chain, through: int) -> None
         repository.objects.create(name, _content(own))
 
 
-def overrides_branch(repository: Repository, chain: ChainStore, data_dir: Path) -> bool:
-    """Return True if a recovery must be published in a repository that it cannot continue.
+def overrides_branch(repository: Repository, chain: ChainStore, first: int) -> bool:
+    """Return True if a recovery must be published despite a harmless branch from block `first`.
 
     An old site that has returned before this node's start adds elections and expiries, which must
     not hide the recovery. Of two rival recoveries, only the first is published, or each would stop
@@ -106,12 +105,9 @@ def overrides_branch(repository: Repository, chain: ChainStore, data_dir: Path) 
     """
     own = OwnHistory(chain)
     earlier = set(map(evidence_name, own.roster.incarnations[:-1]))
-    return (
-        "backup_repository" in load_marker(data_dir, own.recovery_index).copies
-        and earlier >= {one for one in repository.objects.names(RECOVERIES) if _NAME.fullmatch(one)}
-        and (found := repository_divergence(repository, chain)) is not None
-        and found.is_harmless
-    )
+    published = set(filter(_NAME.fullmatch, repository.objects.names(RECOVERIES)))
+    is_required = "backup_repository" in load_marker(chain.path.parent, own.recovery_index).copies
+    return first <= own.recovery_index and is_required and published <= earlier
 
 
 def _content(own: OwnHistory) -> bytes:

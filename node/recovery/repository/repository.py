@@ -181,12 +181,6 @@ class Repository:
                     yield self._decode(first, frames, position)
                 expected += len(frames)
 
-    def blocks_from(self, first: int, listing: Listing) -> Generator[Block]:
-        """Yield the blocks from index `first` to the end, without listing earlier segments."""
-        starts = listing.starts_from(first)
-        with closing(self.blocks(starts, expected=min([first, *starts[:1]]))) as blocks:
-            yield from (block for block in blocks if block.index >= first)
-
     def downloads(self, starts: Sequence[int], *, ahead: int) -> Generator[bytes | None]:
         """Yield the content of each segment in order, with `ahead` concurrent downloads."""
         with ThreadPoolExecutor(ahead, "repository") as pool:
@@ -273,10 +267,10 @@ class Listing:
                     )
                 yield (end := first)
 
-    def starts_from(self, index: int) -> list[int]:
-        """Return the ascending starts of the segments that can contain block `index` or later."""
+    def starts_from(self, index: int, through: int = _LAST_INDEX) -> list[int]:
+        """Return the ascending starts of the segments with the blocks `index` to `through`."""
         starts = []
-        for first in self.starts():
+        for first in self.starts(through):
             starts.append(first)
             if first <= index:
                 break

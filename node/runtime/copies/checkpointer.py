@@ -114,14 +114,14 @@ class Checkpointer:
         self._forget_copied()
         return round(sum(rows for _, rows in self._copied) / RATE_S)
 
-    def note_comparison(self, error: Exception | None) -> None:
+    def note_comparison(self, error: str | None) -> None:
         """Report the result of another connection to the database, unless `run` has started."""
         if self._has_started:
             return
         if error is None:
             self.last_error = None
         else:
-            self._note_error(_one_line(error))
+            self._note_error(error)
 
     async def run(self) -> NoReturn:
         """Copy blocks until cancelled, retrying after database and storage errors."""

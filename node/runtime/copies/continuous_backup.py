@@ -2,7 +2,7 @@
 
 The leader appends. Every node reads the end of the repository and checks a part of it, so each node
 reports what is really stored, and invalid credentials raise an alarm before that node becomes the
-leader. Each run is a child process (`node.recovery.repository.process`), so slow storage
+leader. Each run is a child process (`node.recovery.copies.backup_process`), so slow storage
 never delays a commit. Runs of an old and a new leader may overlap, which the repository allows.
 """
 
@@ -18,19 +18,27 @@ import msgspec
 from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.protocol.outcomes import BackupStatus
-from bitnexus.node.recovery.repository.divergence import Divergence
-from bitnexus.node.recovery.repository.messages import (
+from bitnexus.node.recovery.copies.backup_messages import (
     Checked,
+    Compared,
     Damaged,
-    Diverges,
-    HarmlessBranch,
     Reached,
     Report,
     Unreachable,
 )
+from bitnexus.node.recovery.copies.copy import (
+    Branch,
+    Comparison,
+    Contained,
+    Empty,
+    Forked,
+    Unreadable,
+)
+from bitnexus.node.recovery.repository.divergence import Divergence
 from bitnexus.node.system.aio.child_process import ChildProcess
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import ChainDamage
+from bitnexus.storage.paths import exists
 
 POLL_S: Final = 1.0
 RETRY_S: Final = 30.0
@@ -45,7 +53,7 @@ ALARM_INTERVALS: Final = 3
 """A block waits up to one interval for its backup, and another until a follower reads it."""
 ALARM_MARGIN_S: Final = 60
 _REPORTS: Final[msgspec.json.Decoder[Report]] = msgspec.json.Decoder(Report)
-_PROGRAM: Final = "bitnexus.node.recovery.repository.process"
+_PROGRAM: Final = "bitnexus.node.recovery.copies.backup_process"
 
 _log = get_logger("backup")
 
@@ -75,12 +83,9 @@ class ContinuousBackup:
         self._wall_s = wall_s
         self.was_read = asyncio.Event()
         """Set when the first run has read the repository's recoveries, or cannot read them."""
-        self._divergence: Divergence | None = None
-        self.is_contained = False
-        """True if the repository had blocks in the last run, and the chain had all of them."""
-        self.confirms_chain = False
+        self._comparison: Comparison = Empty()
         self._compared = asyncio.Event()
-        """Set if `find_divergence` has not yet returned the result of the latest comparison."""
+        """Set if `compare` has not yet returned the result of the latest comparison."""
         self._is_comparing = False
         self._index = -1
         self._sealed_s: float | None = None
@@ -150,21 +155,37 @@ class ContinuousBackup:
 
     @property
     def may_diverge(self) -> bool:
-        """True if a run has found a block that the chain lacks; see `find_divergence`."""
-        return self._compared.is_set() and self._divergence is not None
+        """True if a run has found a block that the chain lacks; see `compare`."""
+        return self._compared.is_set() and isinstance(self._comparison, Branch)
 
     @property
     def may_have_changed(self) -> bool:
-        """True if a run has compared the repository since the last `find_divergence`."""
+        """True if a run has compared the repository since the last `compare`."""
         return self._compared.is_set()
 
-    async def find_divergence(self) -> Divergence | None:
+    async def compare(self) -> Comparison:
         """Return the result of a run's comparison once. Request a run if no result is new."""
         if not (self._compared.is_set() or self._is_comparing):
             self._started_s = None
         await self._compared.wait()
         self._compared.clear()
-        return self._divergence
+        return self._comparison
+
+    is_contained = confirms_chain = False
+
+    async def find_divergence(self) -> Divergence | None:
+        """Return the result of `compare` in the form that `RollbackMonitor` reads."""
+        found = await self.compare()
+        self.is_contained = isinstance(found, Contained)
+        self.confirms_chain |= self.is_contained
+        if not isinstance(found, Branch) or (proof := found.proof) is None:
+            return None
+        self.confirms_chain |= found.is_harmless
+        is_recovered = exists(self._config.data_dir / "recovery.json")
+        if found.is_harmless and not (is_recovered and isinstance(found, Forked)):
+            return None
+        signed = proof.hash, proof.previous_hash, proof.sealer
+        return Divergence(found.first, *signed, *found.end, found.is_harmless)
 
     async def run(self) -> NoReturn:
         """Start each run when it is due, until cancelled."""
@@ -191,7 +212,7 @@ class ContinuousBackup:
             self._appended_s = now_s
         self._is_comparing = True
         error = await self._run_child("write" if may_append else "check")
-        self._note_comparison(None)
+        self._note_comparison(Unreadable(error or "the backup process sent no comparison"))
         if error is not None and error != self._last_error:
             _log.warning("backup_failed", error=error)
         elif error is None and self._last_error is not None:
@@ -204,7 +225,7 @@ class ContinuousBackup:
         """Return the time from the start of the last run to the next run."""
         interval_s = self._config.backup_interval_s
         if self._last_error is not None:
-            if may_append and self._appended_s is None and self._divergence is not None:
+            if may_append and self._appended_s is None and isinstance(self._comparison, Branch):
                 return 0  # a node that has just become active must publish its recovery
             return min(interval_s, RETRY_S)
         pause_s = RETRY_S if self._has_due_check else IDLE_S
@@ -254,27 +275,24 @@ class ContinuousBackup:
             case Reached(index, timestamp_us):
                 self._note_end(index, sealed_s=timestamp_us / 1e6)
             case Unreachable():  # the node starts while the run retries
+                self._comparison = Unreadable(f"{self._location} accepts no connection")
                 self._compared.set()
                 self.was_read.set()
-            case Diverges(divergence):
-                self._note_comparison(divergence)
-            case HarmlessBranch():
-                self.confirms_chain = True
+            case Compared(result):
+                self._note_comparison(result)
             case Checked():
                 self._note_check(report)
             case Damaged(damage):
                 self._on_damage(damage)
 
-    def _note_comparison(self, divergence: Divergence | None, *, has_end: bool = False) -> None:
+    def _note_comparison(self, result: Comparison) -> None:
         """Record the first result of a run."""
         if self._is_comparing:
-            self._is_comparing, self._divergence = False, divergence
-            self.is_contained = has_end
-            self.confirms_chain |= has_end
+            self._is_comparing = False
+            self._comparison = result
             self._compared.set()
 
     def _note_end(self, index: int, *, sealed_s: float) -> None:
-        self._note_comparison(None, has_end=index >= 0)
         if index < self._index:
             _log.warning("backup_shortened", index=index, previous_index=self._index)
             self._appended_s = None

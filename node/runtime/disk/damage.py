@@ -16,7 +16,8 @@ from typing import Final, NoReturn
 from bitnexus.consensus.alarms import Alarm
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.member.fetching import BlockFetcher
-from bitnexus.node.recovery.startup_repair.from_copies import copy_names, read_copies
+from bitnexus.node.recovery.copies.copy import configured_copies
+from bitnexus.node.recovery.copies.repair import COPY_NAMES, read_copies
 from bitnexus.node.runtime.loop import MemberLoop
 from bitnexus.node.system.aio.futures import uninterrupted
 from bitnexus.node.system.files.damaged_blocks import MAX_BLOCKS, save_damaged
@@ -122,7 +123,9 @@ class DamageHandler:
         if self._fetching is None:
             return None
         names = sorted(member.name for member in self._fetching.peers.values())
-        return self._fetching.block_repair.alarm((*names, *copy_names(self._config)))
+        configured = configured_copies(self._config)
+        names += [name for setting, name in COPY_NAMES.items() if setting in configured]
+        return self._fetching.block_repair.alarm(names)
 
     async def save_indexes(self) -> NoReturn:
         """Save the indexes of the damaged blocks for `node recover`. Runs until cancelled."""
@@ -148,4 +151,4 @@ class DamageHandler:
             if wanted:
                 not_there.update(dict.fromkeys(wanted, clock.time() + ARCHIVE_RETRY_S))
                 assert self._loop is not None, "`attach` must be called first"
-                await read_copies(self._config, wanted, self._loop.offer)
+                await read_copies(self._config, self._chain.cluster_id, wanted, self._loop.offer)

@@ -89,14 +89,14 @@ FAULTS = {
         "both sites have halted",
     ),
     "an expiry halts a takeover": (
-        {"node/recovery/repository/divergence.py": ("def _is_expiry(", "    return False\n")},
+        {"node/recovery/copies/compare.py": ("def _is_expiry(", "    return False\n")},
         at_a_standby("old site expires an overdue hold"),
         "halted without a loss",
     ),
     "an empty block hides the repository's payments": (
         {
             "cluster/recovery/copies.py": (
-                "    if (fork := repository.find_fork())",
+                "    if isinstance(found, Forked):",
                 "        return None\n",
             ),
             "node/runtime/monitors/rollback_monitor.py": (
@@ -134,7 +134,7 @@ FAULTS = {
         "a recovery that lacks payments pays",
     ),
     "an idle clone halts production": (
-        {"node/recovery/repository/divergence.py": ("def _is_harmless(", "    return False\n")},
+        {"node/recovery/copies/compare.py": ("async def _is_harmless(", "    return False\n")},
         lambda one: one.twist == "idle" and not one.has_postgres,
         "halted without a loss",
     ),

@@ -1,8 +1,9 @@
 """A chain with accounts is restored, continued and repaired from a real PostgreSQL."""
 
 import asyncio
-from contextlib import closing
+from contextlib import aclosing, closing
 from tempfile import TemporaryFile
+from types import SimpleNamespace
 
 import psycopg
 import pytest
@@ -10,10 +11,11 @@ import pytest
 from bitnexus.cluster.errors import CommandError
 from bitnexus.cluster.offline.audit import ChainAuditor, audit_store
 from bitnexus.cluster.offline.chain_builder import ChainRefusedError
-from bitnexus.cluster.offline.postgres_tail import extend_from_postgres
 from bitnexus.cluster.offline.restore import open_postgres, restore_chain, restore_errors
 from bitnexus.cluster.offline.tail import Tail
-from bitnexus.node.recovery.startup_repair.from_postgres import read_archive
+from bitnexus.cluster.recovery.copies import extend
+from bitnexus.node.recovery.copies.postgres import PostgresCopy
+from bitnexus.node.recovery.copies.repair import read_copies
 from bitnexus.storage.chain.store import ChainStore
 from tests.storage.bank import Bank, stored_chain
 from tests.storage.postgres.copies import copy_blocks
@@ -51,6 +53,14 @@ def test_a_changed_decision_stops_the_restore(dsn, tmp_path, statement):
         restore_chain(source, tmp_path / "chain")
 
 
+def extend_from_postgres(dsn, tail):
+    async def read():
+        async with aclosing(PostgresCopy(dsn, tail.cluster_id)) as copy:
+            await extend(copy, tail, BLOCKS[-1].index)
+
+    asyncio.run(read())
+
+
 def test_a_recovery_appends_the_switch_and_the_decisions(dsn, tmp_path):
     auditor = ChainAuditor()
     with closing(stored_chain(tmp_path / "chain", BLOCKS[:2])) as chain, TemporaryFile() as spool:
@@ -74,5 +84,6 @@ def test_a_deferred_recovery_checks_the_signature_of_each_newer_block(dsn, tmp_p
 
 def test_a_repair_gets_the_exact_blocks(dsn):
     offered = []
-    asyncio.run(read_archive(dsn, [2, 4, 8], offered.append))
+    config = SimpleNamespace(postgres_dsn=dsn, backup_repository=None)
+    asyncio.run(read_copies(config, BLOCKS[0].hash, [2, 4, 8], offered.append))
     assert [BLOCKS[2], BLOCKS[4], BLOCKS[8]] == offered

@@ -8,7 +8,7 @@ import pytest
 
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.protocol.outcomes import BackupStatus
-from bitnexus.node.recovery.repository.messages import Checked, Reached
+from bitnexus.node.recovery.copies.backup_messages import Checked, Reached
 from bitnexus.node.recovery.repository.repository import segment_name
 from bitnexus.node.runtime.copies import continuous_backup
 from bitnexus.node.runtime.copies.continuous_backup import IDLE_S, RETRY_S, ContinuousBackup

@@ -6,8 +6,8 @@ import pytest
 
 from bitnexus.consensus.block import tip_after
 from bitnexus.consensus.membership.changes import ChangeKind
+from bitnexus.node.recovery.copies.backup_process import main
 from bitnexus.node.recovery.repository.errors import OtherChainError, RepositoryError
-from bitnexus.node.recovery.repository.process import main
 from bitnexus.node.recovery.repository.recoveries import evidence_name
 from bitnexus.node.recovery.repository.repository import open_repository
 from bitnexus.node.system.files.recovery_marker import Marker, save_marker

@@ -2,14 +2,15 @@
 
 import asyncio
 import shutil
+from types import SimpleNamespace
 
 import msgspec
 import psycopg
 import pytest
 
 from bitnexus.node.protocol.outcomes import NodeFailedError
+from bitnexus.node.recovery.copies import postgres, repair
 from bitnexus.node.recovery.startup_repair import at_start
-from bitnexus.node.recovery.startup_repair import from_postgres as archive
 from bitnexus.node.runtime.disk import damage as repairs
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.errors import DamagedBlockError
@@ -27,6 +28,10 @@ from tests.storage.postgres.copies import copy_blocks
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.postgres
+
+
+def only_postgres(dsn):
+    return SimpleNamespace(postgres_dsn=dsn, backup_repository=None)
 
 
 async def archived(tmp_path, dsn):
@@ -101,7 +106,7 @@ async def test_a_forged_row_in_postgresql_repairs_nothing(tmp_path, database, mo
         asked.append(index)
         return await stored_block(store, index)
 
-    monkeypatch.setattr(archive, "stored_block", note)
+    monkeypatch.setattr(postgres, "stored_block", note)
     monkeypatch.setattr(repairs, "ARCHIVE_PAUSE_S", 0.01)
     monkeypatch.setattr(repairs, "ARCHIVE_RETRY_S", 0.0)
     config, indexes = await archived(tmp_path, database)
@@ -146,13 +151,15 @@ async def test_a_forged_row_in_postgresql_hides_no_other_block(tmp_path, databas
 @pytest.mark.asyncio
 async def test_read_from_a_hung_postgresql_ends(database, chain, monkeypatch):
     """Otherwise the node would never try the backup repository, or its peers during a start."""
-    monkeypatch.setattr(archive, "BLOCK_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(repair, "BLOCK_TIMEOUT_S", 0.2)
     await copy_blocks(database, chain.blocks)
     offered = []
     with psycopg.connect(database) as connection:
         connection.execute("LOCK bitnexus.blocks")
         async with asyncio.timeout(15):
-            await archive.read_archive(database, [0], offered.append)
+            await repair.read_copies(
+                only_postgres(database), chain.blocks[0].hash, [0], offered.append
+            )
     assert [] == offered
 
 
@@ -162,12 +169,14 @@ async def test_each_block_from_postgresql_has_its_own_timeout(database, chain, m
     await copy_blocks(database, chain.blocks)
     loop, offered = asyncio.get_running_loop(), []
     real_time = loop.time
-    step_s = 0.6 * archive.BLOCK_TIMEOUT_S
+    step_s = 0.6 * repair.BLOCK_TIMEOUT_S
 
     async def slow_read(store, index):
         monkeypatch.setattr(loop, "time", lambda: real_time() + (index + 1) * step_s)
         return await stored_block(store, index)
 
-    monkeypatch.setattr(archive, "stored_block", slow_read)
-    await archive.read_archive(database, range(4), offered.append)
+    monkeypatch.setattr(postgres, "stored_block", slow_read)
+    await repair.read_copies(
+        only_postgres(database), chain.blocks[0].hash, range(4), offered.append
+    )
     assert [0, 1, 2, 3] == [block.index for block in offered]

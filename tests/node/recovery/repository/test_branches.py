@@ -1,5 +1,6 @@
 """A repository's branch is harmless only if all its blocks are valid, empty and of one format."""
 
+import asyncio
 from contextlib import closing
 from functools import partial
 from uuid import UUID
@@ -13,12 +14,18 @@ from bitnexus.node.protocol.input.operations import (
     simple_postings,
     transfer_operation,
 )
-from bitnexus.node.recovery.repository.divergence import BranchCheck, repository_divergence
+from bitnexus.node.recovery.copies.compare import BranchCheck, compare
+from bitnexus.node.recovery.copies.repository import RepositoryCopy
 from bitnexus.node.recovery.repository.repository import open_repository, segment_name
 from bitnexus.storage.chain.store import ChainStore
 from tests.consensus.accounts.memory_books import MemoryBooks
 from tests.node.archive_stage import make_folder
 from tests.storage.builders import make_key
+
+
+def compared(repository, node):
+    with closing(ChainStore.open(node / "chain", readonly=True)) as chain:
+        return asyncio.run(compare(RepositoryCopy(repository, chain.cluster_id), chain))
 
 
 def switch(chain):
@@ -43,9 +50,9 @@ def test_only_a_branch_of_valid_empty_blocks_is_harmless(node_at, member_chain, 
     member_chain.seal()
     repository.add(member_chain.blocks)
     repository.add(LAST_BLOCKS[last](member_chain))
-    with closing(ChainStore.open(node / "chain", readonly=True)) as chain:
-        found = repository_divergence(repository, chain)
-    assert (None if last == "empty" else 31) == (found and found.index)
+    found = compared(repository, node)
+    assert 31 == found.first
+    assert (last == "empty") == found.is_harmless
 
 
 @pytest.mark.parametrize(("expiries", "payments"), [(1, 0), (2, 0), (0, 1), (1, 1), (2, 1)])
@@ -73,5 +80,6 @@ def test_a_branch_with_a_damaged_last_segment_is_not_harmless(node_at, member_ch
     member_chain.seal()
     repository.add(member_chain.blocks)
     repository.objects.create(segment_name(32), b"damaged")
-    with closing(ChainStore.open(node / "chain", readonly=True)) as chain:
-        assert 31 == repository_divergence(repository, chain).index
+    found = compared(repository, node)
+    assert member_chain.blocks[31].hash == found.proof.hash
+    assert not found.is_harmless

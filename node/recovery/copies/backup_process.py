@@ -1,12 +1,13 @@
 """The child process of a node that performs one backup run.
 
-    python -m bitnexus.node.recovery.repository.process
+    python -m bitnexus.node.recovery.copies.backup_process
         CHAIN_DIRECTORY LOCATION THROUGH write|check [first]
 
-It sends the messages of `node.recovery.repository.messages`, and ends at its next message if the
-node was killed. After a failure it prints one line on stderr and exits with 1.
+It sends the messages of `backup_messages`, and ends at its next message if the node was killed.
+After a failure it prints one line on stderr and exits with 1.
 """
 
+import asyncio
 import os
 import sys
 import time
@@ -15,20 +16,20 @@ from pathlib import Path
 from typing import Final
 
 from bitnexus.consensus.block import Block
-from bitnexus.node.recovery.repository.check import RepositoryCheck, require_new
-from bitnexus.node.recovery.repository.divergence import repository_divergence
-from bitnexus.node.recovery.repository.errors import (
-    OtherChainError,
-    RepositoryError,
-    RepositoryUnavailableError,
-)
-from bitnexus.node.recovery.repository.messages import (
+from bitnexus.node.recovery.copies.backup_messages import (
     Checked,
+    Compared,
     Damaged,
-    Diverges,
-    HarmlessBranch,
     Reached,
     Unreachable,
+)
+from bitnexus.node.recovery.copies.compare import compare
+from bitnexus.node.recovery.copies.copy import Comparison, Contained, Empty, Forked, Point
+from bitnexus.node.recovery.copies.repository import RepositoryCopy
+from bitnexus.node.recovery.repository.check import RepositoryCheck, require_new
+from bitnexus.node.recovery.repository.errors import (
+    RepositoryError,
+    RepositoryUnavailableError,
 )
 from bitnexus.node.recovery.repository.recoveries import (
     collect_recoveries,
@@ -53,12 +54,7 @@ def main(
         send_to_parent(Unreachable())
     with closing(_open_chain(chain_dir)) as chain:
         defect = collect_recoveries(repository, chain, chain_dir.parent)
-        try:
-            last = _compare_end(repository, chain, through)
-        except OtherChainError:
-            if may_write and overrides_branch(repository, chain, chain_dir.parent):
-                publish_recovery(repository, chain, through)
-            raise
+        last = _compare_end(repository, chain, through, may_write=may_write)
         if last is None:
             require_new(repository, chain_dir.parent)
         _report(last)
@@ -93,23 +89,37 @@ def _open_chain(chain_dir: Path) -> ChainStore:
     return chain
 
 
-def _compare_end(repository: Repository, chain: ChainStore, through: int) -> Block | None:
-    """Return the repository's last block. Report a divergence unless the chain has that block."""
+def _compare_end(
+    repository: Repository, chain: ChainStore, through: int, *, may_write: bool
+) -> Block | None:
+    """Send the comparison, and return the repository's last block if the run may continue."""
     try:
         last = newest_block(repository, chain, through, may_repair=True)
-    except RepositoryError as error:
-        if not isinstance(error, RepositoryUnavailableError):
-            _report_divergence(repository, chain)
+    except RepositoryUnavailableError:
         raise
-    if last is not None and last.index > through:
-        _report_divergence(repository, chain)
+    except RepositoryError:
+        found = _send_comparison(repository, chain)
+        if (
+            may_write
+            and isinstance(found, Forked)
+            and found.is_harmless
+            and overrides_branch(repository, chain, found.first)
+        ):
+            publish_recovery(repository, chain, through)
+        raise
+    if last is None:
+        send_to_parent(Compared(Empty()))
+    elif last.index <= through:  # a search would only repeat the requests of `newest_block`
+        send_to_parent(Compared(Contained(Point(last.index, last.hash))))
+    else:
+        _send_comparison(repository, chain)
     return last
 
 
-def _report_divergence(repository: Repository, chain: ChainStore) -> None:
-    found = repository_divergence(repository, chain, lambda: send_to_parent(HarmlessBranch()))
-    if found is not None:
-        send_to_parent(Diverges(found))
+def _send_comparison(repository: Repository, chain: ChainStore) -> Comparison:
+    found = asyncio.run(compare(RepositoryCopy(repository, chain.cluster_id), chain))
+    send_to_parent(Compared(found))
+    return found
 
 
 def _report(last: Block | None) -> None:

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from bitnexus.node.recovery.repository.divergence import Divergence
+from bitnexus.node.recovery.copies.copy import Comparison
 from bitnexus.storage.errors import ChainDamage
 
 
@@ -10,14 +10,10 @@ class Unreachable(msgspec.Struct, tag=True):
     """S3 accepts no connection during the node's first run. The run retries."""
 
 
-class Diverges(msgspec.Struct, tag=True):
-    """The repository has a block that the chain lacks."""
+class Compared(msgspec.Struct, tag=True):
+    """The comparison of the repository with the chain, which precedes every write of a run."""
 
-    divergence: Divergence
-
-
-class HarmlessBranch(msgspec.Struct, tag=True):
-    """The repository's blocks that the chain lacks have no transaction."""
+    result: Comparison
 
 
 class Reached(msgspec.Struct, tag=True):
@@ -41,4 +37,4 @@ class Damaged(msgspec.Struct, tag=True):
     damage: ChainDamage
 
 
-Report = Unreachable | Diverges | HarmlessBranch | Reached | Checked | Damaged
+Report = Unreachable | Compared | Reached | Checked | Damaged
