@@ -11,7 +11,7 @@ by its previous hash, so it cannot write into another history.
 
 import os
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from itertools import islice, takewhile
@@ -34,6 +34,7 @@ from bitnexus.node.recovery.repository.repository import (
     segment_name,
 )
 from bitnexus.node.recovery.repository.writer import append_blocks
+from bitnexus.node.system.files.file_systems import mount_of
 from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.storage.chain.sealers import check_signed
 from bitnexus.storage.chain.store import ChainStore
@@ -52,6 +53,7 @@ SPAN_BYTES: Final = 64 << 20
 RUN_SPANS: Final = 50
 """The number of spans that a run may list, and the number that it may read."""
 _READ_AHEAD: Final = 4
+_MOUNT_SUFFIX: Final = ".mount"
 _KEEP_ADVICE: Final = "Keep this repository unchanged, and back up to a new repository"
 
 
@@ -92,17 +94,25 @@ def progress_file(data_dir: Path, location: str) -> Path:
 
 
 def require_new(repository: Repository, data_dir: Path) -> None:
-    """Raise RepositoryUnavailableError if a directory without blocks has had blocks before.
+    """Raise RepositoryUnavailableError if an empty directory has had blocks on another mount.
 
     A backup into an empty mount point would fill the local disk with a second repository, which a
-    recovery cannot distinguish from the real repository.
+    recovery cannot distinguish from the real repository. On the same mount, the old repository was
+    moved away or deleted, so a new repository may start.
     """
     file = progress_file(data_dir, repository.location)
-    if isinstance(repository.objects, DirectoryObjects) and exists(file):
-        raise RepositoryUnavailableError(
-            f"{repository.location} had blocks, and is now empty. Mount its volume. If the "
-            f"repository is lost, delete {file} to start a new repository there"
-        )
+    if not (isinstance(repository.objects, DirectoryObjects) and exists(file)):
+        return
+    with suppress(FileNotFoundError):  # the last check was made by 0.13.0 or earlier
+        if (
+            file.with_suffix(_MOUNT_SUFFIX).read_bytes()
+            == mount_of(Path(repository.location)).encode()
+        ):
+            return
+    raise RepositoryUnavailableError(
+        f"{repository.location} had blocks, and is now empty. Mount its volume. If the "
+        f"repository is lost, delete {file} to start a new repository there"
+    )
 
 
 class RepositoryCheck:
@@ -128,6 +138,8 @@ class RepositoryCheck:
             self._spans = []
         self._read_spans = self._read_segments = self._read_bytes = self._rewritten_blocks = 0
         self._filled_ends: set[int] = set()
+        is_directory = isinstance(repository.objects, DirectoryObjects)
+        self._mount = mount_of(Path(repository.location)) if is_directory else None
 
     def run(self, last: Block, on_progress: Callable[[], None] = lambda: None) -> CheckResult:
         """Do the work that is due, within the limits of a run. `last` ends the repository.
@@ -153,6 +165,8 @@ class RepositoryCheck:
 
     def save(self) -> None:
         """Record the progress for the next run. Raises OSError."""
+        if self._mount is not None:
+            write_atomically(self._file.with_suffix(_MOUNT_SUFFIX), self._mount)
         write_atomically(self._file, msgspec.json.encode(_merged(self._spans)).decode())
 
     def _list_spans(self) -> None:

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
+from pathlib import Path
 
 from bitnexus.node.index.process_handle import Indexer
 from bitnexus.node.index.scrub_clock import ScrubPace
@@ -12,6 +13,7 @@ from bitnexus.node.recovery.startup_repair.at_start import index_repaired, open_
 from bitnexus.node.runtime.disk.damage import DamageHandler
 from bitnexus.node.runtime.disk.deferred_audit import DeferredAudit
 from bitnexus.node.runtime.parts.owner import Owner
+from bitnexus.node.system.files.chain_origin import mark_run
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedStoreError
 from bitnexus.storage.index.inherited import load_inheritance
@@ -54,6 +56,8 @@ async def open_stores(
     config, secret = node.config, bootstrap.identity.index_secret
     chain = await open_repaired(config, bootstrap, is_stopped, was_open=node.follows_copy)
     opened.callback(chain.close)
+    _mark_run(config.chain_dir)
+    opened.callback(_mark_run, config.chain_dir)
     repairs = DamageHandler(chain, config=config, on_fatal=node.fail)
     opened.callback(repairs.close)
     indexer = Indexer(
@@ -84,3 +88,8 @@ async def open_stores(
     with suppress(DamagedStoreError):  # the first lookup reports the damage
         await asyncio.to_thread(index.load_filters)
     return Stores(chain, index, indexer, repairs, audit)
+
+
+def _mark_run(chain_dir: Path) -> None:
+    with suppress(OSError):  # a node must start on a full disk, and stop without its directory
+        mark_run(chain_dir)

@@ -79,6 +79,21 @@ async def test_a_failure_raises_the_alarm_until_a_retry_succeeds(node_at, member
     assert 1 == member.backup.metrics["backup_errors_total"]
 
 
+@pytest.mark.parametrize("by", ["node", "command"])
+async def test_a_rotation_within_one_mount_starts_a_new_repository(
+    node_at, member_chain, tmp_path, by
+):
+    node, location = node_at(30), tmp_path / "current"
+    back_up(node, location)
+    location.rename(tmp_path / "previous")
+    if by == "command":
+        assert 0 == try_backup(node, location).code
+    else:
+        member = Member(node, member_chain, location, is_leader=True)
+        assert 10 == (await member.at(0)).index
+        assert None is member.backup.alarm
+
+
 @pytest.mark.parametrize("is_first_leader", [True, False])
 async def test_an_empty_mount_point_gets_no_second_repository(
     node_at, member_chain, tmp_path, is_first_leader
@@ -88,6 +103,8 @@ async def test_an_empty_mount_point_gets_no_second_repository(
     await Member(node, member_chain, location, is_leader=is_first_leader).at(0)
     shutil.rmtree(location)
     location.mkdir()
+    (mount,) = node.glob("backup-check-*.mount")
+    mount.write_text(f"{location} / nfs4")
     restarted = Member(node, member_chain, location, is_leader=True)
     await restarted.at(0)
     assert "had blocks, and is now empty. Mount its volume" in restarted.backup.alarm.text
