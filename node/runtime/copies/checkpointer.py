@@ -28,6 +28,7 @@ from bitnexus.storage.postgres.checkpoint import (
     CheckpointStore,
 )
 from bitnexus.storage.postgres.frozen_writer import FrozenWriterWatch
+from bitnexus.storage.postgres.lost_rows import STATE_TABLES, find_emptied_table
 
 BATCH_BYTES = 16 << 20
 BATCH_ROWS = 50_000
@@ -45,6 +46,8 @@ LAST_RETRY_S = 2.0
 """The maximum backoff between attempts to reconnect."""
 ALARM_RETRY_S = 30.0
 """The retry interval while an alarm is active."""
+TABLE_CHECK_S = 5.0
+"""How often to check that no table was emptied."""
 RATE_S = 10.0
 """The averaging window of `rows_per_second`."""
 
@@ -93,6 +96,9 @@ class Checkpointer:
         """The last error, cleared by the next success."""
         self.alarm: Alarm | None = None
         """An error that needs an operator, such as unexpected database contents."""
+        self.table_alarm: Alarm | None = None
+        """The alarm for an emptied table. The copy continues, because a recovery can use it."""
+        self._table_check_s = 0.0
         self._dsn = dsn
         self._source = source
         self._cluster_id = cluster_id
@@ -185,6 +191,7 @@ class Checkpointer:
                 batch = _first_rows(await self._source.committed_blocks(first, BATCH_BYTES))
                 await store.append(batch)
                 self._note_copied(batch)
+                await self._check_tables(store)
                 if self.checkpointed_index >= commit_index:
                     await self._sleep(GATHER_S)
         finally:
@@ -194,6 +201,14 @@ class Checkpointer:
         """Read the index of the last block in the database."""
         progress = await store.progress()
         self.checkpointed_index = -1 if progress is None else progress.index
+        await self._check_tables(store)
+
+    async def _check_tables(self, store: CheckpointStore) -> None:
+        """Raise or clear the alarm for an emptied table, if that check is due."""
+        if self._now() >= self._table_check_s:
+            self._table_check_s = self._now() + TABLE_CHECK_S
+            table = await find_emptied_table(store.connection)
+            self.table_alarm = None if table is None else _emptied_table_alarm(table)
 
     async def _compare(self, store: CheckpointStore, last_index: int) -> None:
         """Raise CheckpointMismatchError if the database has a different block at `last_index`.
@@ -247,6 +262,16 @@ class Checkpointer:
         self._note_error(text)
         self.alarm = Alarm(text)
         await self._sleep(ALARM_RETRY_S)
+
+
+def _emptied_table_alarm(table: str) -> Alarm:
+    remedy = "DROP SCHEMA bitnexus CASCADE, so that the nodes copy the chain again"
+    if table in STATE_TABLES:
+        remedy = "SELECT bitnexus.rebuild_states()"
+    return Alarm(
+        f"the PostgreSQL table bitnexus.{table} has lost rows, so queries return wrong results. "
+        f"As the owner of the tables, run {remedy} (docs/books/postgresql.md)"
+    )
 
 
 def _first_rows(blocks: Sequence[Block]) -> Sequence[Block]:

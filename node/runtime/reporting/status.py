@@ -86,7 +86,7 @@ def alarms_of(
     replica: Replica, repairs: DamageHandler, indexer: Indexer, checkpointer: Checkpointer | None
 ) -> tuple[Alarm, ...]:
     """Collect all alarms from the replica, clocks, chain, checkpointer and index."""
-    checkpoint = None if checkpointer is None else checkpointer.alarm
+    checkpoint = None if checkpointer is None else checkpointer.alarm or checkpointer.table_alarm
     damage = repairs.alarm
     # An index that is waiting for a damaged block would duplicate the damage alarm.
     waits = indexer.alarm if damage is None else None
