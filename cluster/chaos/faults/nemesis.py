@@ -38,6 +38,7 @@ KINDS: Final[
     FaultKind.POWER_CUT: storage_faults.power_cut,
     FaultKind.FAILED_SYNC: storage_faults.failed_sync,
     FaultKind.FLIP_BITS: storage_faults.flip_bits,
+    FaultKind.OLD_COPY: storage_faults.old_copy,
     FaultKind.SLOW_CPU: process_faults.slow_cpu,
     **dict.fromkeys(PARTITION_FAULTS, link_faults.impair_links),
     FaultKind.FLAP: link_faults.flap,

@@ -32,8 +32,8 @@ async def wait_until_ready(context: FaultContext, injection: Injection) -> None:
 
 def _reason_to_wait(context: FaultContext, injection: Injection, served: set[str]) -> str | None:
     site, leader = context.site, context.observer.leader()
-    if injection.kind in MEMBER_FAULTS and context.changing.locked():
-        return "another membership change is still in progress"
+    if injection.kind in {*MEMBER_FAULTS, FaultKind.OLD_COPY} and context.changing.locked():
+        return "another membership change or restore is still in progress"
     needs_leader = (
         injection.target in ("leader", "follower") or injection.kind is FaultKind.TRANSFER
     )

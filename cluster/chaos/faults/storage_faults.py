@@ -1,6 +1,7 @@
-"""Storage faults on real processes: power cuts, failed syncs and flipped bits."""
+"""Storage faults on real processes: power cuts, failed syncs, flipped bits and old copies."""
 
 import asyncio
+import shutil
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import ExitStack, asynccontextmanager, suppress
 from typing import Final
@@ -14,6 +15,7 @@ from bitnexus.cluster.chaos.scenario import Injection
 from bitnexus.cluster.chaos.sites import disk
 from bitnexus.cluster.chaos.sites.disk import Disk, Store
 from bitnexus.cluster.chaos.targets import SkippedError
+from bitnexus.consensus.alarms import AlarmCode
 
 _HANG_S: Final = 0.3
 """The longest wait for a sync to hang. Without that wait, few power cuts find anything unsynced."""
@@ -22,6 +24,8 @@ _EXIT_S: Final = 5.0
 _ELECTION_S: Final = 5.0
 _COMMIT_S: Final = 1.0
 _REPAIR_S: Final = 30.0
+_CONFIRM_S: Final = 60.0
+_FEWEST_NODES: Final = 3
 _RETRY_S: Final = 0.2
 _MIXED_STORES: Final = (Store.CHAIN, Store.CHAIN, Store.INDEX)
 
@@ -88,6 +92,44 @@ async def flip_bits(context: FaultContext, injection: Injection) -> AsyncIterato
         counts = {"bits_flipped": sum(map(len, bits.values()))}
         yield Effect((name,), down=(name,), counts=counts, notes={"bits": bits})
     await _read_blocks(context, name)
+
+
+@asynccontextmanager
+async def old_copy(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
+    """Copy a node's data directory, let the node run, and then put the copy back.
+
+    The fault excludes itself and membership changes until the node is confirmed, because a ledger
+    may rightly lose a block if a majority of its voters forgets that block.
+    """
+    site, observer = context.site, context.observer
+    name, *_ = choose(context, injection, injection.random)
+    if len(site.names) < _FEWEST_NODES:
+        raise SkippedError(f"a node can forget blocks only among at least {_FEWEST_NODES} nodes")
+    if context.changing.locked():
+        raise SkippedError("another membership change or restore is in progress")
+    target = _disk_of(context, name)
+    assert target is not None, "a joined cluster does not support this fault"
+    data_dir, old = site.path(name), site.path(f"{name}.old")
+    async with context.changing:
+        async with _powered_off(context, {name: target}):
+            await asyncio.to_thread(shutil.copytree, data_dir, old)
+            copied_index = observer.highest_commit
+        yield Effect(
+            (name,),
+            down=(name,),
+            measure=lambda: {"blocks_rolled_back": observer.highest_commit - copied_index},
+        )
+        async with _powered_off(context, {name: target}):
+            await asyncio.to_thread(shutil.rmtree, data_dir)
+            old.rename(data_dir)
+        await context.until(lambda: site.is_lost(name) or _is_confirmed(context, name), _CONFIRM_S)
+
+
+def _is_confirmed(context: FaultContext, name: str) -> bool:
+    seen = context.observer.latest.get(name)
+    if seen is None or seen.leader is None:
+        return False
+    return not any(AlarmCode.PENDING in alarm for alarm in seen.alarms)
 
 
 async def _wait_for_commit(context: FaultContext) -> None:

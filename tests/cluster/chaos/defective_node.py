@@ -19,6 +19,7 @@ lazy from bitnexus.node.member import replica
 lazy from bitnexus.node.runtime import node as server
 lazy from bitnexus.node.runtime.disk import writer as saving
 lazy from bitnexus.node.runtime.membership import format_switch
+lazy from bitnexus.node.system.files import chain_origin
 lazy from bitnexus.storage.chain import store
 lazy from bitnexus.storage.lmdb.environment import Environment
 lazy from bitnexus.storage.postgres import decision_rows
@@ -143,6 +144,11 @@ def meta_sync_off():
     _replace(store, "find_unfinished_write", lambda *_: None)
 
 
+def copy_trusted():
+    """A node does not notice that its chain file is a copy."""
+    (_data_dir() / chain_origin.ORIGIN_FILE).unlink(missing_ok=True)
+
+
 def failed_sync_ignored():
     """A write whose sync has failed counts as durable."""
     write = Environment.write
@@ -191,6 +197,7 @@ DEFECTS = {
     "sync-off": sync_off,
     "meta-sync-off": meta_sync_off,
     "failed-sync-ignored": failed_sync_ignored,
+    "copy-trusted": copy_trusted,
     "wrong-views": wrong_views,
 }
 

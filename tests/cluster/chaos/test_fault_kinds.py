@@ -67,7 +67,7 @@ NEED_CLIENTS = {"cut-clients", "lost-answers", "reset-clients"}
 
 def test_every_kind_is_covered():
     brief = {"rolling-restart", "transfer", "member-change", "wipe"}
-    storage = {"power-cut", "failed-sync", "flip-bits"}  # they have their own test file
+    storage = {"power-cut", "failed-sync", "flip-bits", "old-copy"}  # they have their own tests
     assert set(FaultKind) <= {kind for kind, *_ in LASTING} | brief | storage
 
 

@@ -89,7 +89,9 @@ def test_mix_draws_every_kind_within_its_default_ranges():
     scenario = Scenario(name="a", story="b", duration_s=3_000, mix=Mix(gap_s=1))
     injections = plan(scenario)
 
-    assert set(FaultKind) - {FaultKind.FLIP_BITS} == {one.kind for one in injections}
+    assert set(FaultKind) - {FaultKind.FLIP_BITS, FaultKind.OLD_COPY} == {
+        one.kind for one in injections
+    }
     for one in injections:
         defaults = FAULT_DEFAULTS[one.kind]
         assert defaults.numbers.keys() == one.numbers.keys()

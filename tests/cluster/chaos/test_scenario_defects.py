@@ -40,6 +40,7 @@ REAL = {
     "A node never syncs": "sync-off",
     "A node neither syncs nor recovers LMDB's meta page": "meta-sync-off",
     "A node ignores a failed sync": "failed-sync-ignored",
+    "A restored node votes at once": "copy-trusted",
     "A cut-off leader serves unconfirmed balances": "stale-leader",
 }
 PLANTED = {defect.name: defect for defect in (*DEFECTS, *MEMBERSHIP_DEFECTS)}

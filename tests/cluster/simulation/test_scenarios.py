@@ -374,9 +374,9 @@ def test_disk_fault_outlasts_a_shorter_one_that_overlaps_it(kind):
 def test_every_kind_is_simulated_or_documented_as_skipped():
     """The table in docs/reference/spec/scenarios.md must agree with the code."""
     two_of_one_key = {FaultKind.DUPLICATE, FaultKind.WRONG_CLUSTER}
-    assert {
-        kind for kind in FaultKind if kind.startswith("postgres-")
-    } | two_of_one_key == ONLY_REAL
+    assert {kind for kind in FaultKind if kind.startswith("postgres-")} | two_of_one_key | {
+        FaultKind.OLD_COPY
+    } == ONLY_REAL
     text = text_of("reference/spec/scenarios.md")
     skipped = re.findall(r"(?m)^\| (`.+`) \| Skipped", text.split("## In virtual time")[1])
     assert {str(kind) for kind in ONLY_REAL} == set(re.findall(r"`(.+?)`", "".join(skipped)))
