@@ -25,6 +25,8 @@ from bitnexus.consensus.messages import (
     ReadReply,
     ReadRequest,
     RepairRequest,
+    StateReply,
+    StateRequest,
     SwitchRefusal,
     SwitchRequest,
     TimeoutNow,
@@ -55,6 +57,8 @@ EVERY_MESSAGE = [
     Forward(7, (b"one", b"two")),
     ForwardRefusal(7, (bytes(16), bytes(16)), is_disk_full=False),
     BlockRejection(1, index=2, detail="an id occurs twice in the block"),
+    StateRequest(1, nonce=2),
+    StateReply(1, 2, 3, 4, is_confirmed=True, voters=(bytes(32),)),
     SwitchRequest(2),
     SwitchRefusal(2, blockers=((bytes(32), 1),)),
 ]
@@ -78,6 +82,8 @@ FIRST_FIELDS = {
     "Forward": "number transactions",
     "ForwardRefusal": "number transaction_ids is_disk_full",
     "BlockRejection": "term index detail",
+    "StateRequest": "term nonce",
+    "StateReply": "term nonce last_term last_index is_confirmed",
     "SwitchRequest": "chain_format",
     "SwitchRefusal": "chain_format blockers",
 }

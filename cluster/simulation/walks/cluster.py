@@ -116,7 +116,7 @@ class RaftCluster:
             host.seeds = {member.public_key: member for member in roster.latest.members}
             host.seeds_index = roster.latest_index
 
-    def start(self, name: str, *, applied_index: int = 0) -> Raft:
+    def start(self, name: str, *, applied_index: int = 0, is_confirmed: bool = True) -> Raft:
         """Start a member from its durable chain and the given applied index."""
         host = self.hosts[name]
         assert host.raft is None, f"{name} runs already"
@@ -140,6 +140,8 @@ class RaftCluster:
             random=Random(f"{self.seed} {name} {host.starts} timeouts"),
         )
         host.raft.log.window_blocks = self.window_blocks
+        if not is_confirmed:
+            host.raft.require_confirmation()
         self.tick(name)
         return host.raft
 
