@@ -104,6 +104,11 @@ class Roster:
             if entry.change is not None and entry.change.kind.is_recovery
         ]
 
+    @property
+    def recovery_index(self) -> int:
+        """The index of the latest forced recovery, or 0 if there is none."""
+        return max((index for index, _, _ in self.recoveries), default=0)
+
     def at(self, index: int) -> Membership:
         """Return the membership in effect after the block at `index` was appended."""
         return self._entries[self._position(index)].membership

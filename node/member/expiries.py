@@ -5,8 +5,8 @@ request waits for at most one slice. Only indexed holds are found, so an expiry 
 even without a backlog. Correctness does not depend on the delay, because the rules decline a
 capture from the deadline on.
 
-A recovered node defers its expiries while it is pending (`node.recovery.takeover`). Its first
-request then waits until all due holds have expired, because it may need the released money.
+A recovered node defers its expiries while it is unconfirmed (`node.recovery.copies.guard`). Its
+first request then waits until all due holds have expired, because it may need the released money.
 """
 
 from bisect import bisect_left

@@ -53,7 +53,7 @@ class OwnHistory:
     @property
     def recovery_index(self) -> int:
         """The index of the chain's latest recovery, or 0 if it has none."""
-        return max((index for index, _, _ in self.roster.recoveries), default=0)
+        return self.roster.recovery_index
 
     def evidence(self) -> list[bytes]:
         """Return the evidence of the chain's latest recovery, which is empty if it has none."""

@@ -6,8 +6,8 @@ from functools import partial
 from bitnexus.consensus.messages import MemberId
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.runtime.copies.continuous_backup import ContinuousBackup
+from bitnexus.node.runtime.history_guard import HistoryGuard
 from bitnexus.node.runtime.monitors.history_watch import HistoryMonitor
-from bitnexus.node.runtime.monitors.rollback_monitor import RollbackMonitor
 from bitnexus.node.runtime.parts.core import Core
 from bitnexus.node.runtime.reporting.status import (
     CHECKPOINT_POLL_S,
@@ -17,7 +17,7 @@ from bitnexus.node.runtime.reporting.status import (
 from bitnexus.storage.chain.store import ChainStore
 lazy from bitnexus.node.runtime.copies import checkpointer
 lazy from bitnexus.node.runtime.copies.checkpointer import Checkpointer
-lazy from bitnexus.node.runtime.monitors.postgres_divergence import PostgresComparison
+lazy from bitnexus.node.runtime.copies.postgres_comparison import PostgresComparison
 
 
 class Histories:
@@ -31,8 +31,7 @@ class Histories:
         in_service: Callable[[], set[MemberId]],
     ) -> None:
         raft, loop = core.raft, core.loop
-        self.rollbacks = RollbackMonitor(loop, raft, chain, config)
-        self.takeover = self.rollbacks.takeover
+        self.guard = HistoryGuard(config, chain, core.replica, loop)
         self.history = HistoryMonitor(
             config,
             core.bootstrap,
@@ -40,7 +39,7 @@ class Histories:
             chain,
             halt=loop.halt,
             in_service=in_service,
-            may_publish=lambda: self.takeover.may_publish,
+            may_publish=lambda: self.guard.may_publish,
         )
         self.backup: ContinuousBackup | None = None
         self.checkpointer: Checkpointer | None = None
@@ -49,23 +48,19 @@ class Histories:
         if config.backup_repository is not None:
             self.backup = ContinuousBackup(
                 config,
-                is_leader=lambda: raft.leadership is not None and self.rollbacks.may_publish,
+                is_leader=lambda: raft.leadership is not None and self.guard.may_publish,
                 applied_index=lambda: loop.applied_index,
                 on_damage=chain.on_damage,
             )
-            self.copy_tasks += [partial(self.rollbacks.run, self.backup), self.backup.run]
+            self.copy_tasks += [partial(self.guard.watch_copy, self.backup), self.backup.run]
         if (dsn := config.postgres_dsn) is not None:
             blocks = AppliedBlocks(loop.background, chain, timeout_s=CHECKPOINT_POLL_S)
             self.checkpointer = checkpointer.Checkpointer(
                 dsn, blocks, cluster_id=chain.cluster_id, random=core.random
             )
             comparison = PostgresComparison(dsn, self.checkpointer, raft, chain)
-            write = partial(self._write_to_postgres, self.checkpointer)
-            self.copy_tasks += [partial(self.rollbacks.run, comparison), write]
-
-    async def _write_to_postgres(self, checkpointer: Checkpointer) -> None:
-        await self.rollbacks.copied.confirmed.wait()
-        await self.takeover.run_when_active(checkpointer.run)
+            write = partial(self.guard.run_when_confirmed, self.checkpointer.run)
+            self.copy_tasks += [partial(self.guard.watch_copy, comparison), write]
 
     @property
     def metrics(self) -> dict[str, int]:

@@ -7,11 +7,11 @@ from bitnexus.node.runtime.monitors.reader_alarms import ReaderAlarms
 from bitnexus.node.runtime.monitors.slowness_monitor import SlownessMonitor
 from bitnexus.node.runtime.monitors.stall_monitor import Dependency, StallMonitor
 from bitnexus.node.runtime.parts.core import Core
+from bitnexus.node.runtime.parts.histories import Histories
 from bitnexus.node.runtime.parts.owner import Owner, Spawn
 from bitnexus.node.runtime.parts.peers import Peers
 from bitnexus.node.runtime.parts.stores import Stores
 from bitnexus.node.system.log import current_queue
-lazy from bitnexus.node.runtime.copies.checkpointer import Checkpointer
 
 
 class Monitors:
@@ -23,10 +23,11 @@ class Monitors:
         stores: Stores,
         core: Core,
         peers: Peers,
-        checkpointer: Checkpointer | None,
+        histories: Histories,
     ) -> None:
         self._node, self._indexer, self._core = node, stores.indexer, core
         self._members = peers.monitor
+        self._guard = histories.guard
         raft, tracker = core.raft, peers.monitor.tracker
         dependencies = [
             # A save into a replaced file halts the node and never completes.
@@ -50,7 +51,7 @@ class Monitors:
         self.warnings = AlarmMonitor(
             raft,
             certificate=node.config.tls_certificate,
-            checkpointer=checkpointer,
+            checkpointer=histories.checkpointer,
             free_bytes=lambda: core.loop.free_bytes,
         )
 
@@ -77,8 +78,8 @@ class Monitors:
     def delay_cause(self) -> str:
         """Return why requests time out on this node, or an empty string if no cause is known."""
         replica, health = self._core.replica, self._members.health
-        cause = replica.halt_reason or health.leaderless_reason or replica.no_space_reason
-        return str(cause) or "; ".join(map(str, self.stalls.alarms))
+        cause = replica.halt_reason or self._guard.not_ready_reason or health.leaderless_reason
+        return str(cause) or replica.no_space_reason or "; ".join(map(str, self.stalls.alarms))
 
     def _index_progress(self) -> tuple[str, int]:
         """Return the indexer's report count, or its last block if its backlog blocks sealing."""

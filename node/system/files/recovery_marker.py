@@ -1,7 +1,7 @@
 """Saves the state of a recovered node, as `recovery.json` in its data directory.
 
 The marker records the losses that the operator did not accept, and whether the node is still
-pending (`node.recovery.takeover`).
+pending (`node.recovery.copies.guard`).
 """
 
 from hashlib import sha256
@@ -65,6 +65,21 @@ def load_marker(data_dir: Path, recovery_index: int) -> Marker:
     if file.active_copies is not None:
         return Marker(file.index, file.active_copies, is_active=True)
     return Marker(file.index, file.copies, file.checks_members)
+
+
+def activate_marker(data_dir: Path) -> bool:
+    """Make a pending marker active. Return False if there is none. Raises OSError."""
+    file = data_dir / MARKER_FILE
+    try:
+        marker = load_marker(data_dir, msgspec.json.decode(file.read_bytes(), type=_File).index)
+    except FileNotFoundError:
+        return False
+    except ValueError:  # a node without the file is active too
+        file.unlink()
+        return True
+    if not marker.is_active:
+        save_marker(data_dir, msgspec.structs.replace(marker, is_active=True))
+    return not marker.is_active
 
 
 def _checksum(file: _File) -> str:

@@ -1,14 +1,18 @@
 """Copies of a chain in a repository or in PostgreSQL, with which a node compares its history."""
 
+import asyncio
 import shutil
 import socket
 
 import pytest
 from msgspec.structs import replace
 
-from bitnexus.node.recovery.repository.divergence import divergence_at
-from bitnexus.node.runtime.copies import checkpointer, continuous_backup
-from bitnexus.node.runtime.monitors import postgres_divergence, rollback_monitor, takeover_monitor
+from bitnexus.node.recovery.copies.compare import proof_of
+from bitnexus.node.recovery.copies.copy import Ahead, Point
+from bitnexus.node.recovery.copies.guard import Source
+from bitnexus.node.runtime import history_guard
+from bitnexus.node.runtime.copies import checkpointer, continuous_backup, postgres_comparison
+from bitnexus.node.system.aio.futures import cancelled
 from tests.node.probes import record
 from tests.node.real_nodes import started_nodes
 from tests.support.waiting import until
@@ -16,10 +20,9 @@ from tests.support.waiting import until
 
 @pytest.fixture(autouse=True)
 def quick_polls_and_patient_reads(monkeypatch):
-    monkeypatch.setattr(rollback_monitor, "READ_S", dict.fromkeys(rollback_monitor.READ_S, 120))
-    monkeypatch.setattr(takeover_monitor, "START_S", 120)
-    monkeypatch.setattr(postgres_divergence, "RECHECK_S", 0.05)
-    monkeypatch.setattr(rollback_monitor, "POLL_S", 0.05)
+    monkeypatch.setattr(history_guard, "READ_S", dict.fromkeys(history_guard.READ_S, 120))
+    monkeypatch.setattr(postgres_comparison, "RECHECK_S", 0.05)
+    monkeypatch.setattr(history_guard, "POLL_S", 0.05)
     monkeypatch.setattr(continuous_backup, "POLL_S", 0.05)
     monkeypatch.setattr(checkpointer, "STAND_BY_S", 0.05)
 
@@ -45,7 +48,7 @@ async def write_session(configs, **copy):
 
 async def lose_a_write(configs, copy, *, is_volume_snapshot=True):
     """Restore snapshots in which a third node lags. Return a receipt that only the copy has."""
-    await write_session(configs[:2])
+    await write_session(configs[:2], **({} if is_volume_snapshot else copy))
     for config in configs:
         shutil.copytree(config.data_dir, config.data_dir.with_suffix(".snapshot"))
     receipt = await write_session(configs[:2], **copy)
@@ -71,11 +74,23 @@ def dead_store(monkeypatch):
 
 
 class CopyEndingWith:
-    setting, is_contained, confirms_chain = "backup_repository", False, False
+    setting, may_diverge, may_have_changed = "backup_repository", False, False
 
     def __init__(self, *blocks):
         """Each comparison reports the next of these blocks as missing."""
-        self.blocks, self.end = iter(blocks), blocks[-1]
+        self.blocks, self.end = iter(blocks), Point(blocks[-1].index, blocks[-1].hash)
 
-    async def find_divergence(self):
-        return divergence_at(next(self.blocks), end_index=self.end.index, end_hash=self.end.hash)
+    async def compare(self):
+        block = next(self.blocks)
+        return Ahead(block.index, self.end, proof_of(block))
+
+    async def show_to(self, node):
+        """Let a node without copies watch this copy, until its guard has judged the blocks."""
+        host = node._parts.histories.guard
+        guard, name = host._guard, self.setting
+        guard._sources[name] = Source(name, is_required=True)
+        watching = asyncio.create_task(host.watch_copy(self))
+        await until(
+            lambda: watching.done() or not (guard.is_awaited(name) or guard.needs_read(name))
+        )
+        await cancelled(watching)

@@ -1,6 +1,7 @@
-"""A node on a copied chain file seals nothing until the chain is known to be current."""
+"""A node on a copied chain file takes no part until the chain is known to be current."""
 
 import asyncio
+import re
 import shutil
 from unittest.mock import AsyncMock
 
@@ -8,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from bitnexus.node.protocol.outcomes import RefusedError
+from bitnexus.node.recovery.repository.check import progress_file
 from bitnexus.node.runtime.monitors.history_watch import HistoryMonitor
 from bitnexus.node.runtime.node import Node
 from tests.node.cli_stage import run
@@ -56,12 +58,12 @@ async def test_outdated_copies_seal_nothing_while_the_repository_is_unmounted(
     async with started_nodes([replace(old, **backups_in(mount)) for old in configs[:2]]) as nodes:
         write = asyncio.create_task(record(nodes[0]))
         await until(lambda: all("PENDING" in alarm_codes(node) for node in nodes))
-        await until(lambda: any(node.status().role == "leader" for node in nodes))
-        assert not any(node.ready for node in nodes if node.status().role == "leader")
+        assert not any(node.ready for node in nodes)
         assert not (mount / "repository").exists()
         unmounted.rename(mount)
-        await until(lambda: any("ROLLEDBACK" in alarm_codes(node) for node in nodes))
-        assert not any(node.metrics["blocks_sealed_total"] for node in nodes)
+        cause = "ROLLEDBACK" if voters == 1 else "node3 and for the copy .* which this node lacks"
+        await until(lambda: all(re.search(cause, " ".join(node.alarms)) for node in nodes))
+        assert not any(node.status().role == "leader" for node in nodes)
     with pytest.raises(RefusedError):
         await write
 
@@ -75,39 +77,67 @@ async def test_a_moved_node_pays_and_then_restarts_during_an_outage(tmp_path, co
         await record(node)
 
 
-@pytest.mark.parametrize("remedy", ["delete the file", "configure no copy"])
-async def test_an_empty_copy_confirms_nothing(tmp_path, copy, remedy):
+async def test_a_moved_node_does_not_wait_for_a_copy_that_it_has_never_used(tmp_path, copy):
     (config,) = cluster_folders(tmp_path, 1)
     await write_session([config])
     move(config)
-    for _ in range(2):
-        async with Node(replace(config, **copy)) as node:
-            assert "PENDING" in alarm_codes(node)
-    if remedy == "delete the file":
-        (config.data_dir / "chain-origin").unlink()
-    await write_session([config], **(copy if remedy == "delete the file" else {}))
+    await write_session([config], **copy)
 
 
-async def test_the_start_waits_for_the_comparison_even_if_no_check_suspends(
-    tmp_path, copy, monkeypatch
-):
-    """A check in a thread does not suspend its caller if the thread finishes first."""
+async def emptied_repository(tmp_path, mount):
+    """Return the settings of a moved node whose repository has had blocks, and is empty now."""
     (config,) = cluster_folders(tmp_path, 1)
-    await write_session([config])
+    await write_session([config], **backups_in(mount))
     move(config)
-    monkeypatch.setattr(HistoryMonitor, "check_first", AsyncMock())
-    async with Node(replace(config, **copy)) as node:
+    shutil.rmtree(mount / "repository")
+    (config.data_dir / "node.toml").write_text('name = "node1"\nhttp_port = 0\n')
+    return replace(config, **backups_in(mount))
+
+
+@pytest.mark.parametrize("remedy", ["the command", "no copy", "a new location"])
+async def test_an_empty_copy_confirms_nothing(tmp_path, mount, remedy):
+    config = await emptied_repository(tmp_path, mount)
+    async with Node(config) as node:
+        with pytest.raises(RefusedError, match=r"PENDING: .* backup_repository, which is empty"):
+            await node.record_transaction(user_id="ada", kind="note", payload=1, timeout_s=0.1)
+        if remedy == "the command":
+            assert 0 == run("node", "confirm", "--unsafe", "--data-dir", config.data_dir).code
+            await record(node)
+    location = {"no copy": None, "a new location": str(mount / "new")}
+    location = location.get(remedy, config.backup_repository)
+    await write_session([replace(config, backup_repository=location)])
+
+
+@pytest.mark.parametrize("damage", ["missing", "flipped"])
+async def test_a_lost_list_of_used_copies_waives_no_repository(tmp_path, mount, damage):
+    config = await emptied_repository(tmp_path, mount)
+    file = config.data_dir / "used-copies"
+    if damage == "missing":  # as in a directory of 0.13.0
+        file.unlink()
+        progress_file(config.data_dir, config.backup_repository).touch()
+    else:
+        file.write_text("x" + file.read_text()[1:])
+    async with Node(config) as node:
         assert "PENDING" in alarm_codes(node)
 
 
-async def test_a_write_that_times_out_names_the_copied_chain(tmp_path, mount):
-    (config,) = cluster_folders(tmp_path, 1)
-    await write_session([config])
-    move(config)
-    async with Node(replace(config, **backups_in(mount))) as node:
-        await until(lambda: node.status().role == "leader")
-        with pytest.raises(RefusedError, match="PENDING: this node's chain file is a copy"):
-            await node.record_transaction(user_id="ada", kind="note", payload=1, timeout_s=0.1)
+async def test_the_start_waits_for_the_comparison_even_if_no_check_suspends(
+    tmp_path, mount, monkeypatch
+):
+    """A check in a thread does not suspend its caller if the thread finishes first."""
+    config = await emptied_repository(tmp_path, mount)
+    monkeypatch.setattr(HistoryMonitor, "check_first", AsyncMock())
+    async with Node(config) as node:
+        assert "PENDING" in alarm_codes(node)
+
+
+async def test_voters_that_have_all_moved_confirm_each_other(tmp_path, copy):
+    configs = cluster_folders(tmp_path, 3)
+    await write_session(configs)
+    await write_session(configs[:2], **copy)  # the copy is ahead of the third voter
+    for config in configs:
+        move(config)
+    await write_session(configs, **copy)
 
 
 async def test_the_other_voters_confirm_a_moved_member(tmp_path):

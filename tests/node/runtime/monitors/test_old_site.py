@@ -8,9 +8,11 @@ import shutil
 import socket
 import time
 import tomllib
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
+from unittest import mock
 from unittest.mock import ANY, Mock
 
 import pytest
@@ -19,7 +21,6 @@ from msgspec.structs import replace
 from bitnexus.consensus.block import Sealer
 from bitnexus.consensus.membership.changes import ChangeError
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.keys.chain_tokens import Revoke
 from bitnexus.node.keys.identity import load_identity
 from bitnexus.node.member import expiries
 from bitnexus.node.member.expiries import ExpirySchedule
@@ -27,7 +28,8 @@ from bitnexus.node.peers.history_probe import request_text
 from bitnexus.node.proofs.cosignatures import VerifierKey
 from bitnexus.node.proofs.witness.client import WitnessClient
 from bitnexus.node.protocol.outcomes import RefusedError
-from bitnexus.node.runtime.monitors import history_watch, rollback_monitor, takeover_monitor
+from bitnexus.node.runtime import history_guard
+from bitnexus.node.runtime.monitors import history_watch
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.files.recovery_marker import MARKER_FILE, Marker, save_marker
 from tests.node.cli_stage import run
@@ -101,8 +103,14 @@ class Sites:
         return list(Path(self.repository["backup_repository"]).glob("recoveries/*.json"))
 
 
+def confirm(config):
+    return command("node", "confirm", "--unsafe", "--json", "--data-dir", config.data_dir).document
+
+
 def command(*arguments):
-    result = run(*arguments)
+    """Run a command on a thread, because it may start its own event loop."""
+    with mock.patch("signal.signal"), ThreadPoolExecutor() as thread:
+        result = thread.submit(run, *arguments).result()
     assert 0 == result.code, result
     return result
 
@@ -219,28 +227,30 @@ async def test_a_running_node_ignores_forged_blocks_and_continues_after_its_firs
         async def find(key, parent):
             sealer = Sealer(key, node.cluster_id, Random(1))
             block = sealer.seal(parent, term=tip.term, transactions=(), wall_us=0)
-            await parts.histories.rollbacks._compare(CopyEndingWith(block))
+            await CopyEndingWith(block).show_to(node)
             return alarm_codes(node)
 
         assert [] == await find(make_key(9), tip)
         assert [] == await find(key, replace(tip, hash=bytes(32)))
-        await parts.histories.rollbacks._compare(CopyEndingWith(await node.block(tip.index)))
+        await CopyEndingWith(await node.block(tip.index)).show_to(node)
         await record(node)
         assert ["SPLITBRAIN"] == await find(key, tip)
 
 
 @pytest.mark.postgres
-async def test_a_hanging_repository_stops_neither_the_database_nor_the_witness(
+async def test_after_the_command_a_hanging_repository_stops_neither_database_nor_witness(
     sites, dead_store, database, heads, monkeypatch
 ):
     dead_store[0].listen()
-    rollback_monitor.READ_S["backup_repository"] = 0.01
+    history_guard.READ_S["backup_repository"] = 0.01
     monkeypatch.setattr(history_watch, "FIRST_BACKUP_S", 0.01)
-    monkeypatch.setattr(takeover_monitor, "START_S", 0.01)
+    history_guard.READ_S["old_members"] = 0.01
     await sites.restore()
     async with Node(
         replace(sites.new, **dead_store[1] | {"postgres_dsn": database}, **WITNESS)
     ) as node:
+        assert "PENDING" in alarm_codes(node)
+        assert {"changed": True} == confirm(sites.new)
         index = (await record(node)).index
         await until(lambda: heads and node.metrics["checkpointed_index"] >= index)
 
@@ -277,7 +287,7 @@ async def test_a_ready_old_site_halts_the_node_until_the_alarm_is_deleted(sites)
 async def test_an_old_site_that_returns_after_the_start_halts_a_pending_node(sites):
     await sites.restore_without_other_member()
     async with Node(replace(sites.new, **sites.repository)) as node:
-        await until(lambda: node.ready)
+        assert "PENDING" in alarm_codes(node)
         async with sites.at_other_address(sites.old) as old:
             await until(lambda: "ROLLEDBACK" in alarm_codes(node))
             assert [] == sites.evidence_from(node)
@@ -304,7 +314,7 @@ async def test_an_unready_or_accepted_old_member_delays_nothing(sites, case):
 @pytest.mark.thorough
 async def test_an_old_member_that_never_responds_does_not_keep_the_node_pending(sites, monkeypatch):
     await sites.restore_without_other_member()
-    monkeypatch.setattr(takeover_monitor, "START_S", 0.01)
+    history_guard.READ_S["old_members"] = 0.01
     monkeypatch.setattr(history_watch, "_SOCKET_TIMEOUT_S", 1_000)
     with socket.create_server(("127.0.0.1", sites.port)):
         async with Node(sites.new) as node:
@@ -317,11 +327,11 @@ async def test_no_evidence_is_released_before_a_slow_copy_halts_the_node(
 ):
     await sites.restore()
     await write_session([sites.old], postgres_dsn=database)
-    rollback_monitor.READ_S["postgres_dsn"] = 0.01
-    monkeypatch.setattr(takeover_monitor, "START_S", 0.01)
+    history_guard.READ_S["postgres_dsn"] = 0.01
+    history_guard.READ_S["old_members"] = 0.01
     with slow_database(database) as (dsn, responding):
         async with Node(replace(sites.new, postgres_dsn=dsn, **WITNESS)) as node:
-            await until(lambda: node.ready)
+            assert "PENDING" in alarm_codes(node)
             async with asyncio.TaskGroup() as tasks:
                 node.witnessing.start_round(tasks)
             assert ([], []) == (sites.evidence_from(node), heads)
@@ -333,7 +343,8 @@ async def test_no_evidence_is_released_before_a_slow_copy_halts_the_node(
 async def test_an_empty_repository_keeps_the_node_pending_and_comparing(sites, database):
     await sites.restore()
     async with Node(replace(sites.new, postgres_dsn=database, **sites.repository)) as node:
-        await until(lambda: node.ready)
+        with pytest.raises(RefusedError, match=r"PENDING: .* backup_repository, which is empty"):
+            await node.record_transaction(user_id="ada", kind="note", payload=1, timeout_s=0.1)
         assert [] == sites.evidence_from(node)
         await write_session([sites.old], postgres_dsn=database)
         await until(lambda: "ROLLEDBACK" in alarm_codes(node))
@@ -360,16 +371,17 @@ async def test_an_active_node_never_halts_for_the_old_site_even_before_it_pays(s
         await record(node)
 
 
-async def test_a_node_that_cannot_save_its_marker_is_pending_until_it_pays(sites):
+async def test_a_node_that_cannot_save_its_marker_pays_but_publishes_nothing(sites):
     await sites.restore()
-    (sites.new.data_dir / f"{MARKER_FILE}.new").mkdir()
+    (obstacle := sites.new.data_dir / f"{MARKER_FILE}.new").mkdir()
     async with Node(sites.new) as node:
-        assert [] == sites.evidence_from(node)
-        assert any(re.match(f"PENDING: .* cannot save {MARKER_FILE}", one) for one in node.alarms)
         await record(node)
-        await until(lambda: sites.evidence_from(node))
+        assert [] == sites.evidence_from(node)
+        assert any(re.match(f"PENDING: .* cannot save .*{MARKER_FILE}", one) for one in node.alarms)
     async with Node(replace(sites.new, **sites.repository)) as node:
-        assert sites.evidence_from(node)
+        await record(node)  # a transaction has ended the checks, as in earlier releases
+        obstacle.rmdir()
+        await until(lambda: sites.evidence_from(node))
 
 
 async def test_a_node_with_an_unsynced_marker_neither_halts_nor_publishes(sites, monkeypatch):
@@ -379,7 +391,7 @@ async def test_a_node_with_an_unsynced_marker_neither_halts_nor_publishes(sites,
 
     await sites.restore()
     sites.backup.rename(sites.repository["backup_repository"])
-    monkeypatch.setattr(takeover_monitor, "save_marker", fail_after_rename)
+    monkeypatch.setattr(history_guard, "save_marker", fail_after_rename)
     async with Node(replace(sites.new, **sites.repository)) as node:
         await write_session([sites.old], **sites.repository)
         await until(lambda: {"ROLLEDBACK", "SPLITBRAIN"} & set(alarm_codes(node)))
@@ -392,10 +404,10 @@ async def test_a_node_with_an_unsynced_marker_neither_halts_nor_publishes(sites,
 async def test_a_halt_logs_that_its_override_cannot_be_saved(sites, monkeypatch):
     await sites.restore_without_other_member()
     (sites.new.data_dir / f"{MARKER_FILE}.new").mkdir()
-    monkeypatch.setattr(takeover_monitor, "_log", log := Mock())
+    monkeypatch.setattr(history_guard, "_log", log := Mock())
     async with sites.at_other_address(sites.old), Node(sites.new) as node:
         assert "ROLLEDBACK" in alarm_codes(node)
-    log.error.assert_called_once_with("recovery_marker_not_saved", error=ANY)
+    log.error.assert_called_once_with("confirmation_not_saved", error=ANY)
 
 
 async def test_the_initial_recovery_key_is_registered_only_by_an_active_node(sites):
@@ -411,14 +423,15 @@ async def test_the_initial_recovery_key_is_registered_only_by_an_active_node(sit
         await until(lambda: node._parts.core.raft.log.roster.recovery_key)
 
 
-async def test_a_node_stays_pending_through_a_restart_until_a_member_is_added(sites):
+async def test_a_node_stays_pending_through_a_restart_until_the_operator_confirms_it(sites):
     await sites.restore()
-    async with Node(config := replace(sites.new, **sites.repository)) as node:
-        await until(lambda: node.ready)
-    async with Node(config) as node:
-        await until(lambda: node.ready)
-        assert [] == sites.evidence_from(node)
-        await node.administration.add(sites.other, timeout_s=120)
+    for _ in range(2):
+        async with Node(config := replace(sites.new, **sites.repository)) as node:
+            assert ["PENDING"] == alarm_codes(node)
+            assert [] == sites.evidence_from(node)
+    assert 2 == run("node", "confirm", "--data-dir", config.data_dir).code
+    assert [{"changed": True}, {"changed": False}] == [confirm(config), confirm(config)]
+    async with Node(config):
         await until(lambda: sites.published)
 
 
@@ -463,8 +476,7 @@ async def restore_with_overdue_holds(sites, count):
 
 async def wait_pending_with_due_holds(node):
     schedule = node._parts.core.replica.books.expiries
-    await until(lambda: node.ready and "PENDING" in alarm_codes(node) and schedule._due_holds())
-    await node.read_barrier(timeout_s=120)  # the leader has had a chance to seal
+    await until(lambda: "PENDING" in alarm_codes(node) and schedule._due_holds())
 
 
 async def test_an_overdue_hold_does_not_end_the_pending_state(sites, tmp_path):
@@ -481,19 +493,7 @@ async def test_an_overdue_hold_does_not_end_the_pending_state(sites, tmp_path):
         )
 
 
-async def test_a_revocation_does_not_end_the_pending_state(sites):
-    await restore_with_overdue_holds(sites, 1)
-    change = Revoke(name=None, digests=("1" * 64,), by="admin", by_digest="0" * 64)
-    async with Node(replace(sites.new, **sites.repository)) as node:
-        await wait_pending_with_due_holds(node)
-        await node.token_registry.record(change, timeout_s=120)
-        assert "PENDING" in alarm_codes(node)
-    async with Node(replace(sites.new, **sites.repository)) as node:
-        await wait_pending_with_due_holds(node)
-        assert node.token_state.chain.is_revoked(b"\x11" * 32)
-
-
-@pytest.mark.parametrize(("holds", "is_compared"), [(1, False), (25, False), (25, True)])
+@pytest.mark.parametrize(("holds", "is_compared"), [(25, False), (25, True)])
 async def test_the_first_payment_can_spend_the_money_of_all_overdue_holds(
     sites, monkeypatch, holds, is_compared
 ):
@@ -501,10 +501,11 @@ async def test_the_first_payment_can_spend_the_money_of_all_overdue_holds(
     await restore_with_overdue_holds(sites, holds)
     async with Node(replace(sites.new, **sites.repository)) as node:
         await wait_pending_with_due_holds(node)
+        monkeypatch.setattr(expiries, "TIME_PER_WORK", 1 << 30)  # no slice follows a pause
         if is_compared:
-            monkeypatch.setattr(expiries, "TIME_PER_WORK", 1 << 30)  # no slice follows a pause
             sites.backup.rename(sites.repository["backup_repository"])
-            await until(lambda: "PENDING" not in alarm_codes(node))
+        else:
+            confirm(sites.new)
         await node.transfer("ada", "bank", str(holds), "EUR")
         assert "PENDING" not in alarm_codes(node)
         await until(lambda: sites.published)
@@ -523,11 +524,12 @@ async def test_the_status_of_a_pending_node_shows_the_unreachable_database(sites
     await sites.restore()
     dsn = f"host=127.0.0.1 port={sites.port} user=ledger dbname=ledger"
     async with Node(replace(sites.new, postgres_dsn=dsn)) as node:
-        await until(lambda: node.ready)
         status = node.status()
         assert "Connection refused" in status.checkpoint.last_error
-        assert "degraded" == status.verdict.state
-        assert any(re.match("PENDING: .* the copy at postgres_dsn is", one) for one in node.alarms)
+        assert "down" == status.verdict.state
+        assert any(
+            re.match("PENDING: .* postgres_dsn, which is unreadable", one) for one in node.alarms
+        )
 
 
 async def test_a_ready_node_of_another_cluster_is_not_the_old_site(sites, tmp_path):

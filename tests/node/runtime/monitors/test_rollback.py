@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from bitnexus.consensus.block import Sealer
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.protocol.outcomes import RefusedError
-from bitnexus.node.runtime.monitors import rollback_monitor
+from bitnexus.node.runtime import history_guard
 from bitnexus.node.runtime.node import Node
 from tests.node.archive_stage import NEW_NODE
 from tests.node.probes import alarm_codes, record
@@ -48,7 +48,7 @@ async def test_rolled_back_node_refuses_writes_until_it_is_overruled(tmp_path, c
     for settings in copy, copy, {}:  # the alarm does not depend on reaching the copy again
         async with Node(replace(config, **settings)) as node:
             assert not node.ready
-            assert not node._parts.histories.rollbacks.is_starting
+            assert not node._parts.histories.guard.not_ready_reason
             with pytest.raises(RefusedError, match=f"ROLLEDBACK: the copy at {next(iter(copy))}"):
                 await record(node)
     (config.data_dir / "alarms/ROLLEDBACK").unlink()
@@ -136,7 +136,7 @@ async def test_empty_block_of_a_clone_raises_an_alarm_but_stops_nothing(tmp_path
 
 
 async def test_writes_do_not_wait_for_a_database_that_never_responds(tmp_path):
-    rollback_monitor.READ_S["postgres_dsn"] = 0.01
+    history_guard.READ_S["postgres_dsn"] = 0.01
     with socket.create_server(("127.0.0.1", 0)) as silent:
         dsn = f"host=127.0.0.1 port={silent.getsockname()[1]} connect_timeout=1000"
         async with Node(replace(cluster_folders(tmp_path, 1)[0], postgres_dsn=dsn)) as node:
@@ -188,9 +188,7 @@ async def test_deposed_leader_that_finds_its_successors_block_continues(tmp_path
             other = next(node for node in nodes if node is not old)
             await record(other)
             block = await other.block(old.applied_index + 1)
-            comparison = asyncio.create_task(
-                old._parts.histories.rollbacks._compare(CopyEndingWith(block))
-            )
+            comparison = asyncio.create_task(CopyEndingWith(block)).show_to(old)
             await record(other)
             assert ("leader", False) == (old.status().role, comparison.done())
         await comparison
@@ -206,9 +204,7 @@ async def test_only_a_valid_block_of_a_member_stops_the_node(node, defect):
     sealer = Sealer(key, node.cluster_id, Random(1))
     block = sealer.seal(parent, term=tip.term, transactions=(), wall_us=0)
     changes = {"signature": {"signature": bytes(64)}, "body": {"transactions": (b"x",)}}
-    await node._parts.histories.rollbacks._compare(
-        CopyEndingWith(replace_fields(block, **changes.get(defect, {})))
-    )
+    await CopyEndingWith(replace_fields(block, **changes.get(defect, {}))).show_to(node)
     assert ([] if defect else ["ROLLEDBACK"]) == alarm_codes(node)
 
 
@@ -216,10 +212,10 @@ async def test_node_that_was_behind_compares_again_after_it_has_caught_up(node):
     fetched = await node.block((await record(node)).index)
     tip = node._parts.stores.chain.tip(fetched.index)
     lost = node._parts.core.raft._sealer.seal(tip, term=tip.term, transactions=(), wall_us=0)
-    await node._parts.histories.rollbacks._compare(CopyEndingWith(fetched, lost))
+    await CopyEndingWith(fetched, lost).show_to(node)
     assert lost.hash.hex() in node.obstacle
 
 
 async def test_another_incarnation_is_not_a_rollback():
     recovery = MembershipChain(3).change(ChangeKind.RECOVER, 1)
-    assert None is await CopyEndingWith(recovery).find_divergence()
+    assert None is (await CopyEndingWith(recovery).compare()).proof
