@@ -29,16 +29,12 @@ from bitnexus.node.recovery.copies.backup_messages import (
 from bitnexus.node.recovery.copies.copy import (
     Branch,
     Comparison,
-    Contained,
     Empty,
-    Forked,
     Unreadable,
 )
-from bitnexus.node.recovery.repository.divergence import Divergence
 from bitnexus.node.system.aio.child_process import ChildProcess
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import ChainDamage
-from bitnexus.storage.paths import exists
 
 POLL_S: Final = 1.0
 RETRY_S: Final = 30.0
@@ -170,22 +166,6 @@ class ContinuousBackup:
         await self._compared.wait()
         self._compared.clear()
         return self._comparison
-
-    is_contained = confirms_chain = False
-
-    async def find_divergence(self) -> Divergence | None:
-        """Return the result of `compare` in the form that `RollbackMonitor` reads."""
-        found = await self.compare()
-        self.is_contained = isinstance(found, Contained)
-        self.confirms_chain |= self.is_contained
-        if not isinstance(found, Branch) or (proof := found.proof) is None:
-            return None
-        self.confirms_chain |= found.is_harmless
-        is_recovered = exists(self._config.data_dir / "recovery.json")
-        if found.is_harmless and not (is_recovered and isinstance(found, Forked)):
-            return None
-        signed = proof.hash, proof.previous_hash, proof.sealer
-        return Divergence(found.first, *signed, *found.end, found.is_harmless)
 
     async def run(self) -> NoReturn:
         """Start each run when it is due, until cancelled."""
