@@ -102,8 +102,12 @@ class ReplicaNetwork:
         host.replica = Replica(
             raft=raft, recent=recent, lookup=Lookup(host.index, recent), limits=self.limits
         )
+        self.before_first_tick(host)
         host.replica.tick(self.now_us, GENESIS_US + self.now_us)
         return host.replica
+
+    def before_first_tick(self, host):
+        """Lets a subclass attach further parts to a new replica."""
 
     def crash(self, member):
         """Crashes a member and drops its save in flight."""
