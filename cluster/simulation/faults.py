@@ -65,6 +65,7 @@ class SimulatedFault(StrEnum):
     MEMBER_CHANGE = "membership change"
     TRANSFER = "leadership transfer"
     WIPED_DISK = "wiped disk"
+    OLDER_DISK = "older disk"
     CRASH_AMID = "crash amid a change"
     BARE_MAJORITY = "bare majority"
     FORMER_LEADER = "return of a former leader"
@@ -177,6 +178,12 @@ PROFILES: Final[Mapping[str, Mapping[SimulatedFault, float]]] = {
         **{kind: 0.5 * rate for kind, rate in _DISK.items()},
         **_CLOCKS,
         SimulatedFault.FORGERY: 0.1,
+        SimulatedFault.LOST_ANSWER: 0.02,
+    },
+    "restores": {
+        **{kind: 0.5 * rate for kind, rate in (_NETWORK | _CRASHES).items()},
+        SimulatedFault.OLDER_DISK: 40.0,
+        SimulatedFault.OLD_MESSAGES: 0.8,
         SimulatedFault.LOST_ANSWER: 0.02,
     },
     "stalls": {

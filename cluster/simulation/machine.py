@@ -7,7 +7,7 @@ while its disk and its peers continue, and processes the queued events when it r
 pause of only the event loop, during which a leader still repeats its heartbeats.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from random import Random
@@ -37,7 +37,7 @@ from bitnexus.consensus.messages import (
     encode_message,
 )
 from bitnexus.consensus.raft import Raft
-from bitnexus.consensus.ready import Save
+from bitnexus.consensus.ready import HardState, Save
 from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.member.driver import Driver
@@ -169,6 +169,12 @@ class Machine:
         self.bind = bind
         self._create_disk()
         self.in_service = True
+
+    def restore(self, hard_state: HardState, blocks: Sequence[Block]) -> None:
+        """Replace the disk with a disk that has these blocks after the genesis block."""
+        assert self.replica is None, f"{self.name} must be stopped first"
+        self._create_disk()
+        self.chain.save(hard_state=hard_state, truncate_from=None, blocks=blocks)
 
     def invite(self, seeds: Mapping[MemberId, Member], seeds_index: int) -> None:
         """Set the seed nodes for the next start to the members as of block `seeds_index`."""

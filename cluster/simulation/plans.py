@@ -95,6 +95,7 @@ RECIPES: Final[Mapping[SimulatedFault, Recipe]] = {
     SimulatedFault.MEMBER_CHANGE: Recipe((FaultKind.MEMBER_CHANGE,)),
     SimulatedFault.TRANSFER: Recipe((FaultKind.TRANSFER,), ("none", "node1", "node2", "node3")),
     SimulatedFault.WIPED_DISK: Recipe((FaultKind.WIPE,), (*ONE, "random")),
+    SimulatedFault.OLDER_DISK: Recipe((FaultKind.OLD_COPY,), ("random",), (0.4, 6.0)),
 }
 
 
@@ -106,10 +107,12 @@ class RunSize(NamedTuple):
     nodes: tuple[int, ...]
     clients: tuple[int, ...]
     seconds: float
+    profile: str = "swarm"
 
 
 RUN_SIZES: Final = (
-    RunSize(60, "records", (3, 3, 3, 3, 4, 5), (1, 2, 3), 5.0),
+    RunSize(58, "records", (3, 3, 3, 3, 4, 5), (1, 2, 3), 5.0),
+    RunSize(2, "records", (3, 3, 4, 5), (1, 2), 8.0, "restores"),
     RunSize(3, "records", (5, 7), (6,), 10.0),
     RunSize(1, "records", (3, 5), (3,), 60.0),
     RunSize(4, "accounts", (3,), (1,), 2.4),
@@ -126,7 +129,7 @@ def from_seed(seed: int) -> Scenario:
     (size,) = random.choices(RUN_SIZES, [one.percent for one in RUN_SIZES])
     return Scenario(
         seed,
-        profile="swarm",
+        profile=size.profile,
         nodes=random.choice(size.nodes),
         clients=random.choice(size.clients),
         seconds=size.seconds,

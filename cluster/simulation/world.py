@@ -259,6 +259,7 @@ class World:
     def booted(self, machine: Machine) -> None:
         """Sometimes damage an account's result, which random damage would rarely hit."""
         self._old_messages.booted(machine)
+        self.nemesis.restores.booted(machine)
         random = self._books_random
         is_healed = self.queue.now_us >= self.scenario.end_us
         if self.scenario.rates().get(SimulatedFault.CORRUPT_READ) and not is_healed:

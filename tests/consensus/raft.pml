@@ -1,5 +1,5 @@
 /* A Spin model of the safety rules of consensus/raft.py: elections, changes of the voters,
- * truncation and fetching. test_raft_model.py has the commands that check it.
+ * truncation, fetching and restored disks. test_raft_model.py has the commands that check it.
  *
  * Within its bounds, the model allows more than the product:
  * - Any log that ever existed may campaign. This covers learners, removed voters, leadership
@@ -11,8 +11,9 @@
  * It does not cover the Python code, liveness, reads, forced recovery, blocks with transactions,
  * or an election whose votes are cast at different times.
  *
- * MEMBERS, TERMS and BLOCKS are the bounds. FIGURE_8 and BUG_2015 each remove one rule, and the
- * check must then fail.
+ * MEMBERS, TERMS and BLOCKS are the bounds. RESTORES replaces the changes of the voters with restores
+ * of one disk at a time. FIGURE_8, BUG_2015, COUNTS_AT_ONCE and NO_FLOOR each remove one rule, and
+ * the check must then fail.
  */
 
 /* A set of members has one bit for each member. All members start as voters. */
@@ -39,6 +40,12 @@ byte saved_index[MEMBERS];
 bool has_voted[MEMBERS];
 bool has_had_election;
 
+/* The unconfirmed member, or MEMBERS. It is silent until it joins, and then votes only for a log that
+ * is at least as up to date as its floor. */
+byte unconfirmed = MEMBERS;
+bool is_silent;
+byte floor_term, floor_index;
+
 /* The arguments and temporary values of one step. They are zero between steps. */
 byte term, other_term, index, member, quorum, position, voter_count, count;
 bool is_allowed;
@@ -51,6 +58,9 @@ bool is_allowed;
 #define OTHER_HAS(at) (at <= OTHER.last_index && OTHER.term_at[at] == LEADER.term_at[at])
 #define MAY_VOTE (current_term[member] < term || current_term[member] == term && !has_voted[member])
 #define IS_UP_TO_DATE (other_term > last_term[member] || other_term == last_term[member] && index >= saved_index[member])
+#define IS_SILENT (member == unconfirmed && is_silent)
+#define REACHES_FLOOR(at_term, at) ((at_term) > floor_term || (at_term) == floor_term && (at) >= floor_index)
+#define COUNTS (member != unconfirmed || !is_silent && REACHES_FLOOR(other_term, index))
 
 /* The leader appends a block, after which the voters are `members`. */
 inline seal(members) {
@@ -68,7 +78,7 @@ inline elect() {
     for (member : 0 .. MEMBERS - 1) {
         voter_count = voter_count + CONTAINS(OTHER.voters_at[index], member);
         count = count + CONTAINS(quorum, member);
-        is_allowed = is_allowed && (!CONTAINS(quorum, member) || MAY_VOTE && IS_UP_TO_DATE)
+        is_allowed = is_allowed && (!CONTAINS(quorum, member) || MAY_VOTE && IS_UP_TO_DATE && COUNTS)
     }
     /* By symmetry, the first election needs only one of the majorities. */
     is_allowed = is_allowed && (has_had_election || quorum == (1 << count) - 1);
@@ -149,6 +159,73 @@ inline fetch() {
     }
 }
 
+/* `member` restarts with the `index` blocks of OTHER, and forgets its later terms and its vote.
+ * The leaders still count its acknowledgements. */
+inline restore() {
+    current_term[member] = other_term;
+    last_term[member] = other_term;
+    saved_index[member] = index;
+    has_voted[member] = false;
+#ifndef COUNTS_AT_ONCE
+    unconfirmed = member;
+    is_silent = true
+#endif
+}
+
+/* The silent member has fetched the leader's log, and a majority without it has no later term. */
+inline join_leader() {
+    count = 0;
+    for (member : 0 .. MEMBERS - 1) {
+        count = count + (member != unconfirmed && current_term[member] <= term)
+    }
+    member = unconfirmed;
+    if
+    :: 2 * count > MEMBERS && current_term[member] == term && MEMBER_HAS(LEADER.last_index) ->
+        has_voted[member] = true;
+        is_silent = false
+    :: else
+    fi
+}
+
+/* All voters reply to the silent member. The leader of `term` reports its unsaved blocks too. The
+ * leaders of later terms have stepped down, so they count no acknowledgement again. */
+inline join_voters() {
+    floor_term = LEADER.term_at[LEADER.last_index];
+    floor_index = LEADER.last_index;
+    count = current_term[unconfirmed];
+    for (member : 0 .. MEMBERS - 1) {
+        count = (member != unconfirmed && current_term[member] >= count -> current_term[member] + 1 : count);
+        if
+        :: REACHES_FLOOR(last_term[member], saved_index[member]) ->
+            floor_term = last_term[member];
+            floor_index = saved_index[member]
+        :: else
+        fi
+    }
+    for (other_term : term + 1 .. TERMS) {
+        OTHER.match_index[unconfirmed] = 0
+    }
+#ifdef NO_FLOOR
+    floor_term = 0;
+    floor_index = 0;
+#endif
+    /* Beyond the last term, one value stands for all terms. */
+    has_voted[unconfirmed] = has_voted[unconfirmed] && count == current_term[unconfirmed];
+    current_term[unconfirmed] = (count > TERMS -> TERMS + 1 : count);
+    is_silent = false
+}
+
+/* A member that has joined is confirmed once its disk has reached the floor. */
+inline confirm() {
+    if
+    :: unconfirmed < MEMBERS && !is_silent && REACHES_FLOOR(last_term[unconfirmed], saved_index[unconfirmed]) ->
+        unconfirmed = MEMBERS;
+        floor_term = 0;
+        floor_index = 0
+    :: else
+    fi
+}
+
 /* The leader commits as early as possible, because a commit only enables further steps. */
 inline commit() {
     for (index : LEADER.commit_index + 1 .. LEADER.last_index) {
@@ -208,13 +285,28 @@ active proctype cluster() {
         :: LEADER.last_index > 0 ->
             select (member : 0 .. MEMBERS - 1);
             if
+#ifdef RESTORES
+            :: IS_SILENT -> STEP(join_leader())
+#else
             :: LEADER.last_index < BLOCKS -> STEP(change_voters())
-            :: current_term[member] <= term -> STEP(append())
+#endif
+            :: current_term[member] <= term && !IS_SILENT -> STEP(append())
             :: LEADER.commit_index > 0 -> STEP(fetch())
             :: else
             fi
+#ifdef RESTORES
+        :: unconfirmed == MEMBERS ->
+            select (member : 0 .. MEMBERS - 1);
+            select (other_term : 0 .. TERMS);
+            index = OTHER.last_index;
+            if
+            :: other_term <= current_term[member] && OTHER.term_at[index] == other_term -> STEP(restore())
+            :: else
+            fi
+        :: is_silent -> STEP(join_voters())
+#endif
         fi;
-        STEP(commit(); check_completeness(); forget())
+        STEP(confirm(); commit(); check_completeness(); forget())
     }
     od
 }

@@ -259,6 +259,8 @@ async def test_after_the_command_a_hanging_repository_stops_neither_database_nor
 async def test_a_node_that_halts_at_its_start_submits_no_head(sites, heads, code):
     await sites.restore()
     first, second = (sites.new, sites.old) if code == "SUPERSEDED" else (sites.old, sites.new)
+    if first is sites.new:
+        confirm(first)  # its repository is empty
     async with Node(replace(first, **sites.repository)) as node:
         index = (await record(node)).index
         await until(lambda: node.metrics["backup_index"] >= index)

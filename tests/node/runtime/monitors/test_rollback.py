@@ -188,7 +188,7 @@ async def test_deposed_leader_that_finds_its_successors_block_continues(tmp_path
             other = next(node for node in nodes if node is not old)
             await record(other)
             block = await other.block(old.applied_index + 1)
-            comparison = asyncio.create_task(CopyEndingWith(block)).show_to(old)
+            comparison = asyncio.create_task(CopyEndingWith(block).show_to(old))
             await record(other)
             assert ("leader", False) == (old.status().role, comparison.done())
         await comparison
