@@ -86,7 +86,9 @@ class Restores:
         timers.after(after_us, partial(self._restore, images, lagging, random))
         return partial(self._end, timers)
 
-    def _restore(self, images: dict[Machine, _Image], lagging: Machine | None, random: Random) -> None:
+    def _restore(
+        self, images: dict[Machine, _Image], lagging: Machine | None, random: Random
+    ) -> None:
         world, machines = self._world, self._world.machines
         last = world.watch.committed[-1]
         used = sorted(frozenset.intersection(*(one.markers.used for one in images.values())))

@@ -187,8 +187,8 @@ inline join_leader() {
     fi
 }
 
-/* All voters reply to the silent member. The leader of `term` reports its unsaved blocks too. The
- * leaders of later terms have stepped down, so they count no acknowledgement again. */
+/* All voters reply to the silent member. The leader of `term`, which may be 0, reports its unsaved
+ * blocks too. The leaders of later terms have stepped down, so they count no acknowledgement again. */
 inline join_voters() {
     floor_term = LEADER.term_at[LEADER.last_index];
     floor_index = LEADER.last_index;
@@ -303,7 +303,13 @@ active proctype cluster() {
             :: other_term <= current_term[member] && OTHER.term_at[index] == other_term -> STEP(restore())
             :: else
             fi
-        :: is_silent -> STEP(join_voters())
+        :: is_silent ->
+            term = (LEADER.last_index > 0 -> term : 0);
+            if
+            :: term = 0
+            :: skip
+            fi;
+            STEP(join_voters())
 #endif
         fi;
         STEP(confirm(); commit(); check_completeness(); forget())

@@ -13,9 +13,12 @@ from tests.programs import require_program
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(1_200)]
 
 MODEL = Path(__file__).with_name("raft.pml")
+RESTORES = {"MEMBERS": 3, "TERMS": 3, "BLOCKS": 3, "RESTORES": 1}
 BOUNDS = {
     "FIGURE_8": {"MEMBERS": 3, "TERMS": 4, "BLOCKS": 2},
     "BUG_2015": {"MEMBERS": 4, "TERMS": 3, "BLOCKS": 3},
+    "COUNTS_AT_ONCE": RESTORES,
+    "NO_FLOOR": RESTORES,
 }
 """The bounds at which each control finds its bug. Other bounds prove nothing about its rule."""
 
@@ -30,7 +33,7 @@ def search(directory, **settings):
     return subprocess.check_output(["./pan", "-w26"], cwd=directory, text=True)
 
 
-@pytest.mark.parametrize("control", BOUNDS)
+@pytest.mark.parametrize("control", ["FIGURE_8", "BUG_2015", "COUNTS_AT_ONCE"])
 def test_model_is_safe_at_the_bounds_of_each_control(tmp_path, control):
     report = search(tmp_path, **BOUNDS[control])
     assert "errors: 0" in report

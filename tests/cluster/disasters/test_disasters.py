@@ -99,7 +99,7 @@ FAULTS = {
                 "    if isinstance(found, Forked):",
                 "        return None\n",
             ),
-            "node/runtime/monitors/rollback_monitor.py": (
+            "node/recovery/copies/guard.py": (
                 "def _is_of_old_site(",
                 "        return False\n",
             ),
@@ -122,7 +122,7 @@ FAULTS = {
     ),
     "a recovered node ignores the old site's payments": (
         {
-            "node/runtime/monitors/rollback_monitor.py": (
+            "node/recovery/copies/guard.py": (
                 "def _is_of_old_site(",
                 "        return False\n",
             )
@@ -140,9 +140,9 @@ FAULTS = {
     ),
     "the alarm ignores a fork": (
         {
-            "node/runtime/monitors/rollback_monitor.py": (
-                "def _has_transactions(",
-                "        return False\n",
+            "node/recovery/copies/guard.py": (
+                "def _judge_branch(",
+                "        self._has_transactions_from = lambda _: False\n",
             )
         },
         lambda one: one.twist == "paying" and not one.has_postgres,

@@ -185,13 +185,8 @@ def test_directories_that_start_before_their_recovery(cluster):
     start_unpacked(follower)
     assert not ledger.pay(follower)
     start_unpacked(third)
-    halted = block_until(lambda: [one for one in copies if one.alarm("ROLLEDBACK")])[0]
-    assert not ledger.pay(halted)
-    for machine in copies:
-        machine.stop()
-    refusal = failure(cluster.recover, halted)
-    assert ExitCode.OTHER_CLUSTER == refusal.code
-    assert "differs from the chain" in refusal.text
+    block_until(lambda: all("this node lacks" in (one.alarm("PENDING") or "") for one in copies))
+    assert not ledger.pay(third)
 
     cluster.lose(*copies)
     volume = cluster.site.repository.parent
