@@ -337,7 +337,8 @@ def _verify(
         restored=restored,
         cut_short=cut_short,
     )
-    copies = asyncio.run(comparing)
+    with asyncio.Runner() as runner:  # `run` would defer Ctrl-C until a long audit has ended
+        copies = runner.get_loop().run_until_complete(comparing)
     if copies.is_repository_empty and not (request.ignores_repository or request.until):
         refusal = empty_repository(str(config.backup_repository))
         if request.is_confirmed:

@@ -1,6 +1,5 @@
 """A backup repository as a `Copy`. Its methods block, so a node uses it only in a child process."""
 
-import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import closing, suppress
 from functools import cached_property
@@ -63,7 +62,6 @@ class RepositoryCopy:
                     expected = block.index + 1
                     if block.index >= first:
                         yield block
-                        await asyncio.sleep(0)  # Ctrl-C cancels a command only at an `await`
         except DamagedRepositoryError as error:
             raise GapError(error.index, error.what) from error
         if expected <= last:
@@ -80,7 +78,6 @@ class RepositoryCopy:
                         blocks += 1
                         transactions += len(block.transactions)
                         tokens += records_in(block)
-            await asyncio.sleep(0)
         return Span(blocks, transactions, tokens)
 
     @cached_property
