@@ -112,7 +112,7 @@ def back_up_to_repository(data_dir: Path, location: str, *, as_json: bool) -> No
         if last is None:
             if stale:
                 _refuse_own_repository(data_dir, location)
-            require_new(repository, data_dir)
+            require_new(repository, data_dir, is_stale=stale is not None)
         first = 0 if last is None else last.index + 1
         with progress_bar("back up", total=max(1, through + 1 - first)) as move:
             for written in append_blocks(repository, chain, after=last, through=through):

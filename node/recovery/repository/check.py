@@ -93,21 +93,19 @@ def progress_file(data_dir: Path, location: str) -> Path:
     return data_dir / f"backup-check-{name}.json"
 
 
-def require_new(repository: Repository, data_dir: Path) -> None:
+def require_new(repository: Repository, data_dir: Path, *, is_stale: bool = False) -> None:
     """Raise RepositoryUnavailableError if an empty directory has had blocks on another mount.
 
     A backup into an empty mount point would fill the local disk with a second repository, which a
     recovery cannot distinguish from the real repository. On the same mount, the old repository was
-    moved away or deleted, so a new repository may start.
+    moved away or deleted, so a new repository may start, unless the chain may lack blocks.
     """
     file = progress_file(data_dir, repository.location)
     if not (isinstance(repository.objects, DirectoryObjects) and exists(file)):
         return
+    mount = mount_of(Path(repository.location)).encode()
     with suppress(FileNotFoundError):  # the last check was made by 0.13.0 or earlier
-        if (
-            file.with_suffix(_MOUNT_SUFFIX).read_bytes()
-            == mount_of(Path(repository.location)).encode()
-        ):
+        if not is_stale and file.with_suffix(_MOUNT_SUFFIX).read_bytes() == mount:
             return
     raise RepositoryUnavailableError(
         f"{repository.location} had blocks, and is now empty. Mount its volume. If the "
