@@ -62,6 +62,7 @@ async def fork(tmp_path_factory):
             await cluster.stop_node("node1")
             shutil.rmtree(own)
             shutil.copytree(base / "copy", own)
+            assert 0 == run("node", "confirm", "--unsafe", "--data-dir", own).code
             if attack == ALONE:
                 (own / ALONE_FILE).touch()
             elif attack == RECOVERY:

@@ -35,6 +35,7 @@ from bitnexus.node.config import (
     dump_toml,
 )
 from bitnexus.node.keys.identity import unused_file, unused_text
+from bitnexus.node.system.files.chain_origin import ORIGIN_FILE
 from bitnexus.node.system.files.staged import write_atomically
 
 ADMINISTRATOR: Final = 900_000
@@ -161,7 +162,8 @@ async def duplicate(context: FaultContext, injection: Injection) -> AsyncIterato
             shutil.copytree,
             context.site.nodes[target].data_dir,
             directory,
-            ignore=shutil.ignore_patterns(LOCK_FILE, INDEX_DIRECTORY),
+            # A cloned machine keeps its inodes, so its node does not notice the copy.
+            ignore=shutil.ignore_patterns(LOCK_FILE, INDEX_DIRECTORY, ORIGIN_FILE),
         )
     except (shutil.Error, OSError) as error:
         shutil.rmtree(directory, ignore_errors=True)

@@ -28,7 +28,6 @@ def test_restores_of_clusters_of_each_size_lose_nothing():
         "steps of a pending node",
         "rolled-back nodes halted",
         "reads of a node that a copy is ahead of",
-        "dropped: unconfirmed",
     }
     sizes = enumerate(cycle((3, 2, 5, 1)))
     assert_reached(wanted, (replace(restores(nodes), seed=seed) for seed, nodes in sizes))

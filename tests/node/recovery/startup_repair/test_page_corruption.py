@@ -58,6 +58,7 @@ def folders(cluster):
     for config in cluster[0]:
         shutil.rmtree(config.data_dir)
         shutil.copytree(config.data_dir.with_name(f"{config.name}.sound"), config.data_dir)
+        (config.data_dir / "chain-origin").unlink()  # the nodes must not notice the copy
     return cluster
 
 

@@ -8,11 +8,9 @@ import shutil
 import socket
 import time
 import tomllib
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
-from unittest import mock
 from unittest.mock import ANY, Mock
 
 import pytest
@@ -108,9 +106,7 @@ def confirm(config):
 
 
 def command(*arguments):
-    """Run a command on a thread, because it may start its own event loop."""
-    with mock.patch("signal.signal"), ThreadPoolExecutor() as thread:
-        result = thread.submit(run, *arguments).result()
+    result = run(*arguments)
     assert 0 == result.code, result
     return result
 
