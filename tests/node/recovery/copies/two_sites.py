@@ -272,13 +272,7 @@ class Model:
                 late = to(results=_with(state.results, at, FAILED))
                 yield f"{name} times out", "time", self._after(late, "time_out", name)
             if result is not None:
-                results = state.results if known == NEWER else _with(state.results, at, result)
-                arrived = to(results=results, in_flight=_with(state.in_flight, at, None))
-                yield (
-                    f"{name} returns {result}",
-                    "time",
-                    self._after(arrived, "check", name, result),
-                )
+                yield f"{name} returns {result}", "time", self._returns(state, at, result)
                 continue
             if name != OLD_MEMBERS:
                 link, result = "new>copy", _RESULTS[state.copies[at]]
@@ -286,8 +280,14 @@ class Model:
                 link, result = "new>old", NEWER if self.old_pays(state) else CLEAN
             else:
                 continue
-            yield f"new reads {name}", link, to(in_flight=_with(state.in_flight, at, result))
-            yield f"{name} fails", "fault", to(in_flight=_with(state.in_flight, at, FAILED))
+            if known not in {result, NEWER}:
+                yield f"new reads {name}", link, to(in_flight=_with(state.in_flight, at, result))
+            yield f"{name} fails", "fault", self._returns(state, at, FAILED)
+
+    def _returns(self, state, at, result):
+        results = state.results if state.results[at] == NEWER else _with(state.results, at, result)
+        arrived = state._replace(results=results, in_flight=_with(state.in_flight, at, None))
+        return self._after(arrived, "check", self.world.sources[at], result)
 
     def _after(self, state, *event):
         return self._becomes(state, self._node.after(state.process, *event))
