@@ -49,7 +49,7 @@ class Restores:
 
     def __init__(self, world: Stage) -> None:
         self._world = world
-        self._is_enabled = KIND in world.scenario.fault_kinds()
+        self._is_enabled = KIND in world.scenario.fault_kinds() and not world.scenario.plan
         self._random = random = world.scenario.stream("guards")
         settings = random.sample(COPY_SETTINGS, random.randint(0, len(COPY_SETTINGS)))
         self._copies = {name: SimulatedCopy(0) for name in settings}
@@ -71,6 +71,8 @@ class Restores:
 
     def strike(self, world: Stage, injection: Injection) -> Undo:
         """Begin the fault, and return the function that ends it. Raises SkippedError."""
+        if world.scenario.plan:
+            raise SkippedError("a scenario's faults could change the members or damage the disks")
         if self._is_active or any(one.is_unconfirmed for one in self._markers.values()):
             raise SkippedError("an earlier restore is not confirmed yet")
         if (leader := find_leader(world)) is None:

@@ -87,10 +87,11 @@ class SimulateOptions:
         ),
     ] = None
     profile: Annotated[
-        Literal["calm", "chaos", "disk", "network", "membership", "stalls", "swarm"] | None,
+        Literal["calm", "chaos", "disk", "network", "membership", "restores", "stalls", "swarm"]
+        | None,
         typer.Option(
             help="The set of random faults to inject. With swarm, each seed selects a subset of "
-            "all faults. (default: swarm, or calm with --scenario)"
+            "the faults. (default: swarm or restores by seed, or calm with --scenario)"
         ),
     ] = None
     clients: Annotated[

@@ -153,8 +153,8 @@ class Guard:
     def compared(self, name: str, comparison: Comparison) -> None:
         """Record the result of comparing a copy with the chain."""
         match comparison:
-            case Unreadable(reason):
-                self._note(name, Finding.UNKNOWN, f"is unreadable ({reason})")
+            case Unreadable():  # the node's status has the error, which could overfill an alarm
+                self._note(name, Finding.UNKNOWN, "is unreadable")
             case Empty() if not self._sources[name].may_be_empty:
                 self._note(name, Finding.UNKNOWN, "is empty")
             case Branch(is_harmless=False):
