@@ -124,9 +124,15 @@ class TransferReader:
         return await _current(recorded, related, self._decisions.applied_index(), scope)
 
     async def follow_ups(
-        self, transfer_id: bytes, *, after: Place | None, limit: int, scope: Scope
+        self,
+        transfer_id: bytes,
+        *,
+        after: Place | None,
+        limit: int,
+        scope: Scope,
+        with_declines: bool = False,
     ) -> tuple[Encoded, Place | None] | None:
-        """Return a page of accepted follow-ups, oldest first, and the position to continue after.
+        """Return a page of follow-ups, oldest first, and the position to continue after.
 
         Return None if there is no such transfer that `scope` may see.
         """
@@ -135,14 +141,24 @@ class TransferReader:
             return None
         transfers: Encoded = []
         index, budget = self._decisions.applied_index(), search_budget()
-        listed = self._decisions.listed(
-            TRANSFER + transfer_id.hex(), after or Place(0, 0), Place(index + 1, 0), limit + 1
-        )
+        start = after = after or (place_of(original) if with_declines else Place(0, 0))
+        if with_declines:
+            listed = self._all_follow_ups.listed(transfer_id, start, index)
+        else:
+            subject = TRANSFER + transfer_id.hex()
+            listed = self._decisions.listed(subject, start, Place(index + 1, 0), limit + 1)
         async with aclosing(in_sets(self._decisions, listed, limit + 1, budget)) as rows:
             async for place, recorded, related in rows:
-                if len(transfers) == limit or (transfers and budget.is_spent):
+                if len(transfers) == limit or (after != start and budget.is_spent):
                     return transfers, after
-                transfers.append(budget.encode(await _current(recorded, related, index, scope)))
+                terms = recorded.decision.operation.terms
+                if recorded.decision.reason is None or (
+                    isinstance(terms, FollowUp)
+                    and terms.original == transfer_id
+                    and await self.is_shown(recorded, scope, related)
+                ):
+                    view = await _current(recorded, related, index, scope)
+                    transfers.append(budget.encode(view))
                 after = place
         return transfers, None
 

@@ -160,6 +160,14 @@ TRANSFERS_PARAMETERS: Final = (
     *READ_PARAMETERS,
 )
 PAGE_PARAMETERS: Final = (LIMIT, AFTER, *READ_PARAMETERS)
+FOLLOW_UPS_PARAMETERS: Final = (
+    ChoiceParam(
+        "outcome",
+        ("accepted", "any"),
+        "`any` adds the declined follow-ups. A page can then be empty although `next` is set",
+    ),
+    *PAGE_PARAMETERS,
+)
 ACTIVITY_PARAMETERS: Final = (
     ChoiceParam("outcome", ("any", "accepted", "declined"), "Only transfers with this outcome"),
     TextParam("account", "Only transfers that name this account, and their follow-ups"),
@@ -370,13 +378,18 @@ async def read_transfer(api: ApiContext, request: ApiRequest) -> Reply:
 
 
 async def read_follow_ups(api: ApiContext, request: ApiRequest) -> Reply:
-    """Respond with a page of a transfer's accepted follow-ups, oldest first."""
+    """Respond with a page of a transfer's follow-ups, oldest first."""
     identifier, query = read_id(request.path), request.query
     after = read_cursor(query.text("after"), identifier.hex())
     index = await pass_barrier(api, request)
-    async with _slot(api, request, by_date=False):
+    with_declines = query.choice("outcome") == "any"
+    async with _slot(api, request, by_date=with_declines):
         found = await api.node.books.transfers.follow_ups(
-            identifier, after=after, limit=query.integer("limit"), scope=request.client.users
+            identifier,
+            after=after,
+            limit=query.integer("limit"),
+            scope=request.client.users,
+            with_declines=with_declines,
         )
     if found is None:
         raise _not_found("transfer", identifier)

@@ -85,7 +85,7 @@ def read_cases(of):
         + cases(None, *({"under": of.searched} | one for one in searches)),
         "findTransfers": cases(None, lookup, lookup | {"follow_ups": "all"}),
         "readTransfer": cases(of.hold) + cases(of.reversal),
-        "listFollowUps": cases(of.hold),
+        "listFollowUps": cases(of.hold, {}, {"outcome": "any"}),
         "readGroup": cases(of.member),
         "listPeriodLocks": cases(),
         "readTrialBalance": cases(None, *filters, past, dated),

@@ -105,6 +105,9 @@ class History:
         for row in accepted:
             if later := _ids(one for one in accepted if one.original is row):
                 yield f"transfers/{row.result.id}/follow-ups", {}, "transfers", later
+            if later := _ids(one for one in self.rows if one.original is row):
+                query = {"outcome": "any"}
+                yield f"transfers/{row.result.id}/follow-ups", query, "transfers", later
         for reference, follow_ups in product("ab", ("inheriting", "all")):
             query = {"reference": reference, "follow_ups": follow_ups}
             yield "transfers", query, "transfers", _ids(self._found(reference, follow_ups))
