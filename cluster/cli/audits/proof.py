@@ -438,7 +438,8 @@ def head_verify(
     """
     known, policy = trust.read()
     with reading(file, "is not a signed head: "), file.open("rb") as opened:
-        note = decode_text(opened.read(MAX_NOTE_BYTES + 1))
+        # A head that was copied from a statement can lack its final newline.
+        note = decode_text(opened.read(MAX_NOTE_BYTES + 1)).removesuffix("\n") + "\n"
     with exit_on(KeptHeadError, code=ExitCode.VERIFY_FAILED, prefix=f"{file}: "):
         kept, latest = nodes.call(
             lambda ledger: check_kept_head(ledger, note, cluster_id=known, policy=policy),
