@@ -2,12 +2,12 @@
 
 import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
-import { addressOf } from "./router.js";
+import { addressOf, useVisitState } from "./router.js";
 import { AccountTags, FREEZES, Limit, accountActions } from "./account_actions.js";
 import { Entries, hasFilter } from "./account_entries.js";
 import { Actions } from "./actions.js";
 import { BalanceChart } from "./balance_chart.js";
-import { Day, ErrorNote, Freshness, Keys, LoadedAt, Note, QueryResult, Timestamp, Title } from "./components.js";
+import { Day, ErrorNote, Freshness, Keys, LoadedAt, Note, QueryError, QueryResult, Timestamp, Title } from "./components.js";
 import { useLiveQuery } from "./query.js";
 import { Payload } from "./fields.js";
 import { accountPath, fetchFresh } from "./history.js";
@@ -33,13 +33,13 @@ export function AccountView({ subject: name, filters, clusterState, access }) {
   const isDebit = signOf(balance) < 0;
   const headline = html`<div class="headline">${title}<${AccountTags} account=${account} /></div>`;
   const entries = html`<${Entries} access=${access} account=${account} filters=${filters} />`;
-  if (hasFilter(filters)) return html`<div class="heading">${headline}<p>Balance <b><${Money} amount=${balance} currency=${currency} /></b></p></div>${entries}`;
+  if (hasFilter(filters)) return html`<div class="heading">${headline}<p>Balance <b><${Money} amount=${balance} currency=${currency} /></b></p></div><${QueryError} of=${found} />${entries}`;
   return html`
     <div class="heading">${headline}
       <div class="take-away"><a class="button" href=${addressOf("account-statement", name)}>Statement</a>
-        <${Actions} actions=${accountActions(account, access)} version=${`${floor} ${ceiling} ${frozen}`} access=${access} onRecorded=${found.retry} />
+        <${Actions} actions=${accountActions(account, access)} access=${access} reload=${found.retry} />
         ${mayPay(access) && !account.closed && !frozen && account.threshold === 0 && html`<a class="button main" href=${addressOf("new-transfer", null, { from: name, currency })}>New transfer</a>`}</div></div>
-    <${Freshness} data=${account} />
+    <${QueryError} of=${found} /><${Freshness} data=${account} />
     ${frozen && html`<${Note} tone="warn"><b>${FREEZES.get(frozen)[0]}.</b> ${FREEZES.get(frozen)[1]}<//>`}
     ${isDebit && floor === null && html`<${SignNote} />`}
     <section class="card summary" aria-label="Balance">
@@ -81,7 +81,7 @@ async function readHolds(name, extraPages) {
 }
 
 function Holds({ account: { account: name, held, currency, read_index: index } }) {
-  const [extraPages, setExtraPages] = useState(0);
+  const [extraPages, setExtraPages] = useVisitState("holds", 0);
   const found = useLiveQuery(`holds ${name} ${held} ${extraPages}`, index, () => readHolds(name, extraPages));
   const { data: page, isLoading } = found;
   const reserved = (hold) => negate(sumOf(hold.remaining.filter(({ account }) => account === name).map(({ amount }) => amount)));

@@ -78,7 +78,7 @@ function MatchingEntries({ name, from, to, amounts, access }) {
     ${page && html`<${Freshness} data=${page} />`}
     <section aria-label="Matching entries"><div class="heading"><h2>Matching entries</h2>
       <span class="soft">${by === "date" ? "By booking date" : "In recording order"}</span></div>
-      <div class="panel">${rows.length > 0 && html`<${EntryTable} entries=${rows} access=${access} />`}
+      <div class="panel">${rows.length > 0 && html`<${EntryTable} name=${name} entries=${rows} access=${access} />`}
         <p class="rest"><span class="soft" role="status">${isBusy ? "Searching…" : page && summary} </span>
           ${resume && html`<button type="button" class="link" onClick=${resume}>Search older entries</button>`}</p></div>
       ${problem && html`<${ErrorNote} problem=${problem} />`}
@@ -106,7 +106,7 @@ function LatestEntries({ name, version, after, access }) {
   return html`
     <${LiveList} key=${after} title=${after ? "Older entries" : "Latest entries"} latest=${rows} problem=${found.problem} news=${news}
       more=${html`<span class="soft">In recording order</span>`}>${(entries) => html`
-      <${EntryTable} entries=${entries} access=${access} />
+      <${EntryTable} name=${name} entries=${entries} access=${access} />
       <nav class="pages rest" aria-label="Pages">
         <${PageLink} to=${after && addressOf("account", name)}>Newest<//>
         <${PageLink} to=${entries[0]?.next && addressOf("account", name, { after: entries[0].next })}>Older<//>
@@ -115,7 +115,7 @@ function LatestEntries({ name, version, after, access }) {
 
 const changeText = ({ kind, freeze }) => (freeze === "none" ? "Unfrozen" : FREEZES.get(freeze)?.[0] ?? kindText(kind));
 
-const EntryTable = ({ entries, access }) => html`
+const EntryTable = ({ name, entries, access }) => html`
   <table class="entries">
     <thead><tr><th scope="col">Date</th><th scope="col">Description</th><th scope="col">Counterparty</th><th scope="col">Reference</th>
       <th scope="col" class="n">Amount</th><th scope="col" class="n">Balance</th></tr></thead>
@@ -123,7 +123,7 @@ const EntryTable = ({ entries, access }) => html`
       <td class="date"><${Day} date=${entry.date} /></td>
       <td class="what">${entry.transfer ? html`<a href=${transferAddress(entry.transfer)} dir="auto">${entry.memo || kindText(entry.kind)}</a>` : changeText(entry)}
         ${entry.memo && entry.kind !== "transfer" && html` <span class="tag">${kindText(entry.kind)}</span>`}${entry.refund && html` <span class="tag refunded">${entry.refund}</span>`}<${Author} of=${entry.author} />
-        ${entry.kind === "update" && access.users.length === 0 && html`<${Changes} index=${entry.index} position=${entry.position} />`}</td>
+        ${entry.kind === "update" && html`<${Changes} account=${name} index=${entry.index} position=${entry.position} access=${access} />`}</td>
       <td class="party"><${Names} names=${entry.counterparties} /></td>
       <td class="reference"><bdi>${entry.reference}</bdi></td>
       <td class="n amount">${signOf(entry.amount) === 0 ? html`<span class="soft">–</span>` : html`<${Money} amount=${entry.amount} isChange />`}</td>

@@ -73,7 +73,7 @@ export function NewTransferView({ filters, clusterState, access }) {
   });
   const send = async (request) => transferAddress((await post("transfers", { id: draft.id, ...request })).id);
   const needsKeys = source?.threshold > 0 && html`<bdi>${source.account}</bdi> requires ${count(source.threshold, "signature")} for a debit, and this form cannot sign.
-    Use <code>bitnexus transfer --sign KEYFILE</code> on the command line.`;
+    Use <code>bitnexus transfer FROM TO AMOUNT CURRENCY --sign KEYFILE</code> on the command line.`;
   const refusal = needsKeys || outsideScope(access, draft.from);
   const farDate = farDateText(draft.date);
   const options = (id, accounts) => html`<datalist id=${id}>${accounts.map(({ account }) => html`<option value=${account} />`)}</datalist>`;

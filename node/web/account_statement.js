@@ -6,7 +6,7 @@ import { addressOf, go } from "./router.js";
 import { Day, ErrorNote, QueryResult, Timestamp, Title, saveFile, useAction } from "./components.js";
 import { useQuery } from "./query.js";
 import { statementCsv } from "./csv.js";
-import { accountPath, fetchFresh } from "./history.js";
+import { accountPath, fetchFresh, requireBlock } from "./history.js";
 import { Money, SignNote, negate, signOf, sumOf } from "./money.js";
 import { StatementProof } from "./page_proofs.js";
 import { BlockField, PeriodForm, PinNote, blockProblem, periodProblem, recentPeriods } from "./period.js";
@@ -20,7 +20,7 @@ const TIMEOUT_MS = 120_000;
 
 export function AccountStatementView({ subject: name, filters: { from, to, by = "date", tz = "UTC", block }, clusterState }) {
   const period = { from, to, by, tz, block };
-  const problem = periodProblem(period) ?? blockProblem(block, clusterState.cluster);
+  const problem = periodProblem(period) ?? blockProblem(block);
   const address = (chosen) => addressOf("account-statement", name, chosen);
   return html`
     <div class="heading screen-only"><a href=${addressOf("account", name)}>Back to the account</a>
@@ -43,7 +43,10 @@ async function readRows(name, { from, to, by, tz, block }, start, limit, onProgr
 }
 
 function Statement({ name, period, cluster }) {
-  const first = useQuery(`account statement ${name} ${JSON.stringify(period)}`, async () => withHead(await readRows(name, period, null, 1)));
+  const first = useQuery(`account statement ${name} ${JSON.stringify(period)}`, async () => {
+    await requireBlock(period.block);
+    return withHead(await readRows(name, period, null, 1));
+  });
   const [longer, setLonger] = useState(null);
   const [progress, setProgress] = useState(0);
   const [isVerifying, setVerifying] = useState(false);

@@ -4,7 +4,7 @@ import { useEffect, useLayoutEffect, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
 import { readAmount } from "./amount_input.js";
-import { ErrorNote, Freshness, LoadedAt, Title } from "./components.js";
+import { Freshness, LoadedAt, QueryError, Title } from "./components.js";
 import { NewButtons } from "./new_buttons.js";
 import { SearchForm, searchIn } from "./search_form.js";
 import { MatchingAccounts } from "./search_results.js";
@@ -61,9 +61,9 @@ function Results({ name, filters, version }) {
 }
 
 function Group({ prefix, version }) {
-  const { data, problem, retry, progress } = useTree({ prefix }, version);
-  if (problem) return html`<${ErrorNote} problem=${problem} retry=${retry} />`;
-  if (!data) return html`<${Progress} of=${progress} />`;
+  const found = useTree({ prefix }, version);
+  const { data, problem, progress } = found;
+  if (!data) return problem ? html`<${QueryError} of=${found} />` : html`<${Progress} of=${progress} />`;
   if (data.rows.length === 0) return prefix ? html`<${MatchingAccounts} text=${prefix} />` : html`<p class="empty">There are no accounts yet.</p>`;
-  return html`<p class="loaded soft">As of block ${number(data.read_index)}</p><${Freshness} data=${data} /><div class="panel"><${AccountTree} root=${data} columns=${BALANCE_COLUMNS} /></div>`;
+  return html`<${QueryError} of=${found} /><p class="loaded soft">As of block ${number(data.read_index)}</p><${Freshness} data=${data} /><div class="panel"><${AccountTree} root=${data} columns=${BALANCE_COLUMNS} /></div>`;
 }

@@ -6,11 +6,14 @@
 // An action has a `label`, the `initial` values of its form, a function `fields(form)`, and a function `plan(values)`. The plan
 // throws InputError or returns `{operation, summary, signers, effect}`. `signers` are the accounts whose keys would
 // have to sign, and `effect(result)` renders the result of the dry run.
+//
+// An action's `basis` is the state that it was offered for. The ledger has no condition for that state, so the dialog reads it
+// again just before it sends the operation. A change between that read and the commit goes unnoticed.
 
 import { useLayoutEffect, useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { InputError } from "./amount_input.js";
-import { fetchJson, isTransient } from "./api.js";
+import { Problem, fetchJson, isTransient } from "./api.js";
 import { ErrorNote, Note, useAction } from "./components.js";
 import { useQuery } from "./query.js";
 import { Decline } from "./declines.js";
@@ -23,24 +26,30 @@ const TIMEOUT_MS = 20_000;
 const PAUSE_MS = 200;
 const CHECKED_SIGNERS = 20;
 
-/** `version` changes with the state that the actions depend on. `onRecorded` is called when an action has an outcome. */
-export function Actions({ actions, version, access, onRecorded }) {
+const versionOf = (data, fields) => JSON.stringify(fields.map((name) => data[name]));
+const hasChanged = async ({ path, fields, version }) => versionOf(await fetchJson(path), fields) !== version;
+
+/** Return the basis of an action: the `fields` of the `shown` response of `path`. `noun` names that state in messages. */
+export const basisOf = (noun, path, shown, fields) => ({ noun, path, fields, version: versionOf(shown, fields) });
+
+/** `reload` is called when an action has an outcome, or when its basis has changed. */
+export function Actions({ actions, access, reload }) {
   const [opened, setOpened] = useState(null);
-  const sender = useSender(`bitnexus-action ${access.name}`, onRecorded);
+  const sender = useSender(`bitnexus-action ${access.name}`, reload);
   const { pending, result } = sender;
   const open = (action) => {
     sender.reset();
     setOpened(action);
   };
-  // Another user can end a transfer while the dialog is open. The dry run then reports that.
-  const action = actions.find(({ label }) => label === opened?.label) ?? opened;
+  const offered = actions.find(({ label, basis }) => label === opened?.label && basis.path === opened.basis.path);
+  const action = offered ?? opened;
   return html`
     ${pending && !opened ? html`<div class="unresolved"><${Note} tone="warn" role="status">The outcome of “<bdi>${pending.summary}</bdi>” is unknown.
       ${" "}<button type="button" class="link" onClick=${() => open({ label: "Last action" })}>Resolve it</button> before the next action.<//></div>`
     : actions.map((one) => html`<button key=${one.label} type="button" class=${one.isMain ? "main" : ""} onClick=${() => open(one)}>${one.label}</button>`)}
     ${opened && html`<${Dialog} title=${action.label} isBusy=${sender.isBusy} onClose=${() => setOpened(null)}>${(close) => (pending || result || !action.plan
       ? html`<${Outcome} sender=${sender} close=${close} />`
-      : html`<${ActionForm} action=${action} version=${version} access=${access} sender=${sender} close=${close} />`)}<//>`}`;
+      : html`<${ActionForm} action=${action} isWithdrawn=${!offered} reload=${reload} access=${access} sender=${sender} close=${close} />`)}<//>`}`;
 }
 
 /** The dialog of an action whose caller sends the operation. Cancel has the focus, so a repeated Enter confirms nothing. */
@@ -54,6 +63,7 @@ function useSender(key, onRecorded) {
   const stored = () => JSON.parse(sessionStorage.getItem(key));
   const [send, isBusy] = useAction(async (pending, isFirst) => {
     try {
+      if (!isFirst) await checkResend(pending);
       const result = await decide(pending.operation, false);
       sessionStorage.removeItem(key);
       setLast({ result, summary: pending.summary });
@@ -64,13 +74,22 @@ function useSender(key, onRecorded) {
       setLast({ problem });
     }
   });
-  const confirm = ({ operation, summary }) => {
+  const confirm = ({ operation, summary }, basis) => {
     if (stored()) return;
     const [[kind, body]] = Object.entries(operation);
-    sessionStorage.setItem(key, JSON.stringify({ operation: { [kind]: { ...body, id: newId() } }, summary }));
+    sessionStorage.setItem(key, JSON.stringify({ operation: { [kind]: { ...body, id: newId() } }, summary, basis }));
     send(stored(), true);
   };
   return { ...last, pending: stored(), isBusy, confirm, resend: () => send(stored(), false), discard: () => sessionStorage.removeItem(key), reset: () => setLast({}) };
+}
+
+/** Throw Problem if the basis of a pending operation has changed, unless the ledger already has that operation. */
+async function checkResend({ operation, basis }) {
+  if (!basis || !(await hasChanged(basis))) return;
+  const [{ id }] = Object.values(operation);
+  const isDeclined = (problem) => (problem.status === 409 ? {} : Promise.reject(problem));
+  const { status } = await fetchJson(`api/v1/ledger/receipts/${id}`).catch(isDeclined);
+  if (status === "unknown") throw new Problem(409, `The request has not been recorded so far. It was not sent again, because the ${basis.noun} has changed`);
 }
 
 /** Return the result of one operation, which may be a decline. Throws Problem. */
@@ -87,23 +106,43 @@ function Dialog({ title, isBusy, onClose, children }) {
     <h2 id="action-title">${title}</h2>${children(() => dialog.current.close())}</dialog>`;
 }
 
-function ActionForm({ action, version, access, sender, close }) {
-  const [values, setValues] = useState(action.initial);
-  const change = (part) => setValues((previous) => ({ ...previous, ...part }));
+function ActionForm({ action, isWithdrawn, reload, access, sender, close }) {
+  const { basis } = action;
+  const [reviewedVersion, setReviewedVersion] = useState(basis?.version);
+  const isOutdated = isWithdrawn || reviewedVersion !== basis?.version;
+  // The fields that the user has not edited follow the basis.
+  const [edits, setEdits] = useState({});
+  const values = { ...action.initial, ...edits };
+  const change = (part) => setEdits((previous) => ({ ...previous, ...part }));
   const field = (name, title, more = {}) => html`
     <label>${title}<input type="text" autocomplete="off" value=${values[name]} onInput=${(event) => change({ [name]: event.target.value })} ...${more} /></label>`;
   const choice = (name, title, options) => html`
     <label>${title}<select value=${values[name]} onChange=${(event) => change({ [name]: event.target.value })}>
       ${options.map(([value, text]) => html`<option value=${value}>${text}</option>`)}</select></label>`;
   const { plan, hint } = planOf(action, values);
-  const preview = usePreview(plan, version, access);
+  const preview = usePreview(isOutdated ? null : plan, basis?.version, access);
   const { result, locked } = (!preview.isLoading && preview.data) || {};
-  const isReady = Boolean(plan && result && !result.reason && !locked);
+  const currentEdits = useRef(edits);
+  currentEdits.current = edits;
+  const [confirm, isChecking, checkProblem] = useAction(async (dialog) => {
+    if (basis && await hasChanged(basis)) {
+      setReviewedVersion(null);
+      reload();
+      return;
+    }
+    // The user can cancel, leave or edit the form while a slow node responds.
+    if (dialog.open && dialog.isConnected && currentEdits.current === edits) sender.confirm(plan, basis);
+  });
+  const isReady = Boolean(plan && result && !result.reason && !locked && !isOutdated && !isChecking);
+  const problem = checkProblem ?? sender.problem;
   const submit = (event) => {
     event.preventDefault();
-    if (isReady) sender.confirm(plan);
+    if (isReady) confirm(event.target.closest("dialog"));
   };
   const effect = () => {
+    if (isOutdated) return html`<${Note} tone="warn" role="alert"><p><b>The ${basis.noun} has changed</b> since you opened this dialog, so nothing was sent.</p>
+      <p>${isWithdrawn ? `“${action.label}” no longer applies.`
+        : html`<button type="button" class="link" onClick=${() => setReviewedVersion(basis.version)}>Review the effect again</button>`}</p><//>`;
     if (hint) return html`<p class="soft">${hint}</p>`;
     if (preview.problem && !preview.isLoading) return html`<${ErrorNote} problem=${preview.problem} retry=${preview.retry} />`;
     if (!result) return html`<p class="soft">Checking…</p>`;
@@ -114,8 +153,8 @@ function ActionForm({ action, version, access, sender, close }) {
   return html`
     <form class="record" onSubmit=${submit}>${action.fields({ values, change, field, choice })}
       <section class="effect" aria-label="Effect" aria-live="polite"><h3>Effect</h3>${effect()}</section>
-      ${sender.problem && html`<${ErrorNote} problem=${sender.problem} />`}
-      <p class="take-away"><button class="main" disabled=${!isReady}><bdi>${plan?.summary ?? action.label}</bdi></button>
+      ${problem && html`<${ErrorNote} problem=${problem} />`}
+      <p class="take-away"><button class="main" disabled=${!isReady}><bdi>${(!isOutdated && plan?.summary) || action.label}</bdi></button>
         <button type="button" onClick=${close}>Cancel</button></p>
     </form>`;
 }

@@ -120,12 +120,17 @@ function faultText({ path, detail }) {
 
 export const Loading = () => html`<p class="loading" role="status">Loading…</p>`;
 
-/** Render the result of `useQuery` with `children`, or else its error or a loading indicator. */
-export function QueryResult({ of: { data, problem, isLoading, retry }, children }) {
-  if (problem && !isLoading) return html`<${ErrorNote} problem=${problem} retry=${retry} />`;
-  if (data === undefined) return html`<${Loading} />`;
-  return html`<div class="answer" aria-busy=${isLoading}>${children(data)}</div>`;
+/** The error of a query, if it has one. The data of an earlier load may follow it. */
+export function QueryError({ of: { data, problem, isLoading, retry } }) {
+  if (!problem || isLoading) return null;
+  const shown = data === undefined ? problem : { message: `${asSentence(problem.message)} The data below may be out of date` };
+  return html`<${ErrorNote} problem=${shown} retry=${retry} />`;
 }
+
+/** Render the error of `useQuery`, and its result with `children` or else a loading indicator. */
+export const QueryResult = ({ of: query, children }) => html`
+  <${QueryError} of=${query} />
+  ${query.data === undefined ? query.isLoading && html`<${Loading} />` : html`<div class="answer" aria-busy=${query.isLoading}>${children(query.data)}</div>`}`;
 
 /** The title of a view. It takes the focus when it is mounted, unless another element has the focus. */
 export function Title({ children, kind }) {

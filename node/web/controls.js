@@ -1,7 +1,7 @@
 // What an update or a period lock has changed.
 //
-// An account can change several times within one block, so its former state comes from the block's decisions. That needs a token
-// without a scope. A block can have megabytes, so it is read only on request.
+// An account can change several times within one block, so its former state comes from the block's decisions. A token with a scope
+// cannot read blocks, so it compares the account before and after the block. A block can have megabytes, so it is read only on request.
 
 import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
@@ -13,7 +13,8 @@ import { accountPath } from "./history.js";
 import { fromMinorUnits, showAmount } from "./money.js";
 import { Reader, toPlain } from "./msgpack.js";
 import { fromBase64, toHex } from "./proof_basics.js";
-import { day } from "./format.js";
+import { mayReadAll } from "./rights.js";
+import { day, number } from "./format.js";
 
 const BLOCK_TIMEOUT_MS = 60_000;
 const SALT_BYTES = 16;
@@ -22,15 +23,16 @@ const FIRST_STRING_MARK = 0xa0;
 const FIELDS = -8;
 const ACCOUNT_STATE = "1";
 const CONTROLS = { frozen: "Freeze", floor: "Floor", ceiling: "Ceiling", closed: "Closed", threshold: "Required signatures" };
+const UNOPENED = { frozen: null, floor: null, ceiling: null, closed: false, threshold: 0, keys: [], metadata: null };
 
-export function Changes({ index, position }) {
+export function Changes(props) {
   const [isOpen, setIsOpen] = useState(false);
-  if (isOpen) return html`<${ChangeList} index=${index} position=${position} />`;
+  if (isOpen) return html`<${ChangeList} ...${props} />`;
   return html`<div><small><button type="button" class="link" onClick=${() => setIsOpen(true)}>Show changes</button></small></div>`;
 }
 
-function ChangeList({ index, position }) {
-  const { data, problem, retry } = useQuery(`changes ${index} ${position}`, () => readChanges(index, position));
+function ChangeList({ account, index, position, access }) {
+  const { data, problem, retry } = useQuery(`changes ${index} ${position}`, () => (mayReadAll(access) ? readChanges(index, position) : readBlockChanges(account, index)));
   if (problem) return html`<${ErrorNote} problem=${problem} retry=${retry} />`;
   return data?.map((line) => html`<small class="change" key=${line}>${line}</small>`) ?? html`<small class="change" role="status">Loading…</small>`;
 }
@@ -97,6 +99,18 @@ async function readChanges(index, position) {
   if (terms.type === "lock_period") return [terms.through ? `Set to ${day(terms.through)}` : "Lifted"];
   if (!after) return ["Nothing changed"];
   const before = await accountBefore(after.account, decisionAt, index, position);
+  const metadata = terms.options?.sets_metadata ? metadataChanges(await metadataBefore(after.account, decisionAt, index, position), toPlain(payload)) : [];
+  return describeChanges(before, after, metadata);
+}
+
+/** Describe what all operations of a block have changed in an account. */
+async function readBlockChanges(name, index) {
+  const orUnopened = (problem) => (problem.status === 404 ? UNOPENED : Promise.reject(problem));
+  const [before, after] = await Promise.all([readAccount(name, index - 1).catch(orUnopened), readAccount(name, index)]);
+  return [`In block ${number(index)} as a whole:`, ...describeChanges(before, after, metadataChanges(before.metadata, after.metadata))];
+}
+
+function describeChanges(before, after, metadataLines) {
   const show = (field, value) => {
     if (field === "closed") return value ? "yes" : "no";
     return value !== null && ["floor", "ceiling"].includes(field) ? showAmount(value, after.currency) : (value ?? "none");
@@ -107,7 +121,7 @@ async function readChanges(index, position) {
       .map(([field, title]) => `${title}: ${show(field, before[field])} → ${show(field, after[field])}`),
     ...onlyIn(after, before).map((key) => `Key added: ${key}`),
     ...onlyIn(before, after).map((key) => `Key removed: ${key}`),
-    ...(terms.options?.sets_metadata ? metadataChanges(await metadataBefore(after.account, decisionAt, index, position), toPlain(payload)) : []),
+    ...metadataLines,
   ];
   return lines.length > 0 ? lines : ["Nothing changed"];
 }

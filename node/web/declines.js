@@ -30,7 +30,7 @@ export const declineText = ({ reason }) => REASONS.get(reason)?.[0] ?? label(rea
 export const Decline = ({ decline: { reason, account, available }, isPreview = false }) => html`
   <p><b>${isPreview ? "This would be declined" : "Declined"}: ${declineText({ reason }).toLowerCase()}.</b> ${!isPreview && "No money moved. "}${REASONS.get(reason)?.[1]}</p>
   ${reason === "signature_required" && html`<p>The request did not have enough signatures of the account's keys.
-    Signatures cannot be added to it, so send a new request with <code>bitnexus transfer --sign KEYFILE</code> or from a program.</p>`}
+    Signatures cannot be added to it, so send a new request from a program, or on the command line with <code>--sign KEYFILE</code>.</p>`}
   ${account && html`<p>${available
     ? html`<${AccountLink} account=${account} /> ${isPreview ? "has" : "had"} <${Money} amount=${available} /> available.
       The debit would ${isPreview ? "leave" : "have left"} less than the account's floor.`

@@ -67,5 +67,6 @@ async function checkSaved(saved) {
   const isShorter = size < sizeOf(saved);
   const query = { from: sizeOf(saved), to: size };
   const consistency = isShorter ? null : await fetchText("api/v1/ledger/consistency", { query });
-  return checkHead(saved, { proof, consistency }, clusterId);
+  // A head that was copied from a statement can lack its final newline.
+  return checkHead(saved.replace(/\n?$/, "\n"), { proof, consistency }, clusterId);
 }

@@ -29,6 +29,13 @@ export async function fetchFreshText(path, query = {}, timeoutMs = undefined) {
   return { text: await fetchText(path, { query: { ...query, consistency: "local" }, timeoutMs }), isStale: true };
 }
 
+/** Throw an error if a report's `block` is beyond the end of the chain. A read at that block would wait for it until its timeout. */
+export async function requireBlock(block) {
+  if (!block) return;
+  const { read_index: newest } = await fetchFresh("api/v1/ledger/accounts", { limit: 1 });
+  if (Number(block) > newest) throw new Error(`There is no block ${number(block)}. This node's newest block is ${number(newest)}`);
+}
+
 /** Return up to `query.limit` transfers with a reference, including all follow-ups. The node can end a page early, so this joins its pages. */
 export async function findTransfers(query) {
   const transfers = [];
@@ -73,7 +80,7 @@ export async function readSelected(user, selection, limit, onProgress) {
   if (selection.by === "time") return readAll(user, filterQuery(selection), limit, onProgress);
   const { from, to, kind, tz } = selection;
   const all = await readAll(user, { kind }, MAX_SCANNED_ROWS, onProgress);
-  if (!all.isWhole) throw new Error(`This user has more than ${number(MAX_SCANNED_ROWS)} transactions. Select by recording time, or run "bitnexus statement"`);
+  if (!all.isWhole) throw new Error(`This user has more than ${number(MAX_SCANNED_ROWS)} transactions. Select by recording time, or run "bitnexus statement USER --records --by date"`);
   const dated = all.rows.map((row) => [bookingDate(row, tz), row]).filter(([date]) => (!from || date >= from) && (!to || date <= to));
   const rows = dated.sort(([one], [two]) => (one < two) - (one > two)).map(([, row]) => row);
   return { ...all, rows: rows.slice(0, limit), isWhole: rows.length <= limit, selected: rows };

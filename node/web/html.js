@@ -3,12 +3,21 @@
 import { html as template } from "./vendor/preact.js";
 import { printable } from "./printable.js";
 
-const escapersByTemplate = new WeakMap();
+/** A line break within a template's text. htm removes only the line breaks next to a tag or a value. */
+const WRAPPED_LINE = /(?<=[^\s>])\s*\n\s*(?=[^\s<])/g;
+const preparedTemplates = new WeakMap();
 
 export function html(strings, ...values) {
-  if (!escapersByTemplate.has(strings)) escapersByTemplate.set(strings, values.map((_, place) => escaperAfter(strings.slice(0, place + 1).join(""))));
-  return template(strings, ...escapersByTemplate.get(strings).map((escape, place) => escape(values[place])));
+  if (!preparedTemplates.has(strings)) preparedTemplates.set(strings, prepare(strings));
+  const { unwrapped, escapers } = preparedTemplates.get(strings);
+  return template(unwrapped, ...values.map((value, place) => escapers[place](value)));
 }
+
+/** A template's own text can become a value of another template, which would escape its line breaks. */
+const prepare = (strings) => ({
+  unwrapped: strings.map((text) => text.replace(WRAPPED_LINE, " ")),
+  escapers: strings.map((_, place) => escaperAfter(strings.slice(0, place + 1).join(""))),
+});
 
 /** Return the function that escapes the value after `markup`. Links, form values and other properties keep their exact text. */
 function escaperAfter(markup) {

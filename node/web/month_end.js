@@ -1,9 +1,9 @@
 // The month-end view: the period lock, and the trial balance of a period of booking dates as of one block.
 
-import { useRef, useState } from "./vendor/preact.js";
+import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
-import { ErrorNote, Freshness, Title, saveFile, useAction } from "./components.js";
+import { ErrorNote, Freshness, QueryError, Title, saveFile, useAction } from "./components.js";
 import { trialBalanceCsv } from "./csv.js";
 import { fetchFresh } from "./history.js";
 import { BlockField, PinNote, blockProblem, periodProblem, recentPeriods } from "./period.js";
@@ -20,9 +20,7 @@ export function MonthEndView({ filters, clusterState: { cluster }, access }) {
   const { from, to } = filters.from || filters.to ? filters : new Map(recent).get("Last month");
   const { block } = filters;
   const locks = useLocks(cluster);
-  const lockId = useRef(undefined);
-  if (locks.data) lockId.current = locks.data.locks[0]?.id; // a failed poll must not discard the report
-  const problem = periodProblem({ from, to, by: "date", tz: "UTC" }) ?? blockProblem(block, cluster);
+  const problem = periodProblem({ from, to, by: "date", tz: "UTC" }) ?? blockProblem(block);
   const address = (chosen) => addressOf("month-end", null, chosen);
   const submit = (event) => {
     event.preventDefault();
@@ -38,11 +36,12 @@ export function MonthEndView({ filters, clusterState: { cluster }, access }) {
       <${BlockField} block=${block} /><button>Apply</button></form>
     <${PeriodLock} suggested=${problem ? "" : to} locks=${locks} access=${access} />
     ${problem ? html`<${ErrorNote} problem=${problem} />` : !locks.isLoading && html`
-      <${TrialBalance} key="lock ${lockId.current}" from=${from} to=${to} block=${block} address=${address} />`}`;
+      <${TrialBalance} key="lock ${locks.data?.locks[0]?.id}" from=${from} to=${to} block=${block} address=${address} />`}`;
 }
 
 function TrialBalance({ from, to, block, address }) {
-  const { data, problem, retry, progress } = useTree({ from: from || FIRST_DAY, to, at_index: block }, null);
+  const found = useTree({ from: from || FIRST_DAY, to, at_index: block }, null);
+  const { data, problem, progress } = found;
   const [saved, setSaved] = useState(0);
   const [save, isSaving, saveProblem] = useAction(async () => {
     const rows = [];
@@ -55,8 +54,7 @@ function TrialBalance({ from, to, block, address }) {
     const name = ["trial-balance", from, to, "block", data.read_index].filter(Boolean).join("-");
     saveFile(`${name}.csv`, trialBalanceCsv({ ...page, rows }, { from, to }), "text/csv;charset=utf-8");
   });
-  if (problem) return html`<${ErrorNote} problem=${problem} retry=${retry} />`;
-  if (!data) return html`<${Progress} of=${progress} />`;
+  if (!data) return problem ? html`<${QueryError} of=${found} />` : html`<${Progress} of=${progress} />`;
   const period = from && to ? `${day(from)} to ${day(to)}` : from ? `From ${day(from)}` : `Up to ${day(to)}`;
   const linkOf = (name) => addressOf("account-statement", name, { from, to, block: data.read_index });
   return html`
@@ -67,7 +65,7 @@ function TrialBalance({ from, to, block, address }) {
           <button type="button" onClick=${() => print()}>Print</button>
           <button type="button" disabled=${isSaving} onClick=${save}>${isSaving ? `${number(saved)} rows…` : "Download CSV"}</button></p></div>
       <${PinNote} block=${block} newest=${address({ from, to })} />
-      <${Freshness} data=${data} />
+      <${QueryError} of=${found} /><${Freshness} data=${data} />
       ${saveProblem && html`<${ErrorNote} problem=${saveProblem} />`}
       <div class="panel">${data.rows.length ? html`<${AccountTree} root=${data} columns=${COLUMNS} linkOf=${linkOf} />` : html`<p class="empty">There are no accounts.</p>`}</div>
     </section>`;

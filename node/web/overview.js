@@ -4,7 +4,7 @@ import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { NewButtons } from "./new_buttons.js";
 import { recordingOf } from "./cluster.js";
-import { ErrorNote, Loading, StatusIcon, Title } from "./components.js";
+import { ErrorNote, Loading, QueryError, StatusIcon, Title } from "./components.js";
 import { useLiveQuery } from "./query.js";
 import { declineText } from "./declines.js";
 import { HealthView } from "./health.js";
@@ -23,12 +23,13 @@ const SHOWN_GROUPS = 7;
 const news = ([latest], [shown]) => latest.id !== shown.id && "Show newer";
 
 export function Overview(props) {
-  return mayRead(props.access) ? html`<${Books} ...${props} />` : html`<${HealthView} ...${props} />`;
+  return mayRead(props.access) ? html`<${Books} ...${props} />` : html`<${NewButtons} access=${props.access} /><${HealthView} ...${props} />`;
 }
 
 function Books({ clusterState, access }) {
   const version = clusterState.cluster?.applied_index;
-  const { data, problem, retry, progress } = useTree({ limit: SHOWN_GROUPS }, version);
+  const found = useTree({ limit: SHOWN_GROUPS }, version);
+  const { data, problem, retry, progress } = found;
   if (!data && !problem) return html`<${Progress} of=${progress} />`;
   if (!data?.sums.length) return html`
     <${HealthView} clusterState=${clusterState} access=${access} />
@@ -40,6 +41,7 @@ function Books({ clusterState, access }) {
       <p class="soft">${count(accountsIn(data.sums), "account")},
         as of block ${number(data.read_index)}. ${recordingOf(clusterState)}</p></div>
       <${NewButtons} access=${access} /></div>
+    <${QueryError} of=${found} />
     <section class="figures" aria-label="Totals">${data.sums.map((sum) => html`
       <${CurrencyTotal} key=${sum.currency} sum=${sum} isAll=${!isScoped} />`)}</section>
     <${LatestTransfers} version=${version} />

@@ -68,7 +68,8 @@ export function TransferProof({ transfer, cluster }) {
     return choice === "none" ? { ...proof, text: (await import("./account_proof.js")).withoutBalance(proof.text) } : proof;
   };
   const describe = async (text) => (await import("./account_proof.js")).disclosureOf(text);
-  return html`<${ProofCheck} noun="transfer" file="proof-${id}.json" read=${read} compare=${compare} describe=${describe} cluster=${cluster} variant=${`${choice} ${withAuthor}`}>
+  const outcome = recordedAs === "posted" && postings.length === 0 ? "empty" : recordedAs;
+  return html`<${ProofCheck} noun="transfer" file="proof-${id}.json" read=${read} compare=${compare} describe=${describe} outcome=${outcome} cluster=${cluster} variant=${`${choice} ${withAuthor}`}>
     <p class="disclose"><label for="disclosed">Disclose the balance of</label>
       <select id="disclosed" value=${choice} onChange=${(event) => setChoice(event.target.value)}>
         <option value="none">No account</option>

@@ -7,7 +7,6 @@ import { count, day, number, timeZone } from "./format.js";
 const MINUTE_MS = 60_000;
 const DAY_MS = 86_400_000;
 const YEAR_DAYS = 365;
-const BLOCKS_AHEAD = 1000;
 const BASES = new Map([["date", "Booking date"], ["time", "Recording time"]]);
 
 export const isDate = (text) => /^\d{4}-\d\d-\d\d$/.test(text) && new Date(text).toJSON()?.startsWith(text) === true;
@@ -94,11 +93,8 @@ export function PeriodForm({ period, onChoose, children }) {
 export const BlockField = ({ block }) => html`
   <label>As of block<input type="text" name="block" inputmode="numeric" pattern="[0-9]*" placeholder="Newest" autocomplete="off" defaultValue=${block} /></label>`;
 
-/** Return the error in a block number that came from the URL, or null. The node decides about a block that it may soon have. */
-export function blockProblem(block, cluster) {
-  if (block && !/^\d{1,12}$/.test(block)) return new Error(`"${block}" is not a block number`);
-  return Number(block) > cluster?.applied_index + BLOCKS_AHEAD ? new Error(`This node's newest block is ${number(cluster.applied_index)}`) : null;
-}
+/** Return the error in a block number that came from the URL, or null. */
+export const blockProblem = (block) => (block && !/^\d{1,12}$/.test(block) ? new Error(`"${block}" is not a block number`) : null);
 
 /** Explains a report that is fixed to `block`. `newest` is the address of the same report without that limit. */
 export const PinNote = ({ block, newest }) => block && html`

@@ -1,9 +1,9 @@
 // The period lock: its state, its history, and the actions that move or lift it.
 
 import { html } from "./html.js";
-import { Actions } from "./actions.js";
+import { Actions, basisOf } from "./actions.js";
 import { InputError } from "./amount_input.js";
-import { BlockLink, ErrorNote, Note, Timestamp } from "./components.js";
+import { BlockLink, ErrorNote, Note, QueryError, Timestamp } from "./components.js";
 import { useLiveQuery } from "./query.js";
 import { fetchFresh } from "./history.js";
 import { dateIn, farDateText, isDate } from "./period.js";
@@ -11,25 +11,30 @@ import { useScan } from "./scan.js";
 import { day } from "./format.js";
 
 const LOCKS_PATH = "api/v1/ledger/period-locks";
+const NEWEST_PATH = `${LOCKS_PATH}?limit=1`;
 const PAGE_ROWS = 20;
 
 const mayReopen = ({ may }) => may.includes("manage") && may.includes("administer");
 const mayLock = (access) => (access.may.includes("lock") || mayReopen(access)) && access.users.length === 0;
 
 /** Query the newest period lock. */
-export const useLocks = (cluster) => useLiveQuery("period lock", cluster?.applied_index, () => fetchFresh(LOCKS_PATH, { limit: 1 }));
+export const useLocks = (cluster) => useLiveQuery("period lock", cluster?.applied_index, () => fetchFresh(NEWEST_PATH));
 
 /** `locks` is the result of `useLocks`. `suggested` is the day that the form starts with, if that day has ended. */
-export function PeriodLock({ suggested, locks: { data, problem, retry }, access }) {
-  if (problem) return html`<${ErrorNote} problem=${problem} retry=${retry} />`;
+export function PeriodLock({ suggested, locks, access }) {
+  const { data, problem, retry } = locks;
+  if (problem && !data) return html`<${QueryError} of=${locks} />`;
   const newest = data?.locks[0];
   const through = newest?.through;
-  const actions = [lockAction(through, suggested), ...(through && mayReopen(access) ? [reopenAction(through), liftAction(through)] : [])];
+  const basis = data && basisOf("period lock", NEWEST_PATH, data, ["locks"]);
+  const actions = [lockAction(through, suggested), ...(through && mayReopen(access) ? [reopenAction(through), liftAction(through)] : [])]
+    .map((action) => ({ ...action, basis }));
   return html`
+    <${QueryError} of=${locks} />
     <section class="card lock screen-only" aria-label="Period lock">
       <div class="heading"><div><h2>${!data ? "Period lock" : through ? `Locked through ${day(through)}` : "No period is locked"}</h2>
         <p class="soft">${!data ? "Loading…" : through ? "A transfer with that booking date or an earlier date is declined." : "A transfer with an earlier booking date can still change a past report."}</p></div>
-        <div class="take-away">${data && mayLock(access) && html`<${Actions} actions=${actions} version=${newest?.id} access=${access} onRecorded=${retry} />`}</div></div>
+        <div class="take-away">${data && mayLock(access) && html`<${Actions} actions=${actions} access=${access} reload=${retry} />`}</div></div>
       ${newest && html`<details class="fold"><summary>History of the lock</summary><${History} key=${newest.id} /></details>`}
     </section>`;
 }

@@ -19,9 +19,10 @@ const CLUSTER_ID = /^[0-9a-f]{64}$/;
  * `read` takes extra query parameters, and resolves like `fetchFreshText`. The displayed data came from a separate request, so `compare` receives the
  * verified proof and returns `{ok, detail, summary}`. With `startsAtOnce`, a saved cluster id is used without a click.
  * `describe` takes the text of a proof, and resolves to a sentence about the balance that it discloses.
+ * `outcome` is the outcome on the page, which the offline command must allow unless it is a payment.
  * `children` are controls that select another proof, and `variant` is their value.
  */
-export function ProofCheck({ noun, file, read, compare, describe, cluster, startsAtOnce = false, variant, children }) {
+export function ProofCheck({ noun, file, read, compare, describe, outcome, cluster, startsAtOnce = false, variant, children }) {
   const known = loadClusterId();
   const [clusterId, setClusterId] = useState(known?.id ?? "");
   const [isEntered, setEntered] = useState(known?.isEntered ?? false);
@@ -40,10 +41,11 @@ export function ProofCheck({ noun, file, read, compare, describe, cluster, start
   const fetchProof = () => read(policy ? { quorum: "majority" } : {});
   const flags = policy ? ["--majority", ...recoveries.filter((one) => CLUSTER_ID.test(one)).map((one) => `--accept-recovery ${one}`)] : [];
   const canCheck = Boolean(globalThis.crypto?.subtle);
-  const command = [`bitnexus proof verify ${file} --cluster-id ${clusterId || "CLUSTER-ID"}`, ...flags].join(" ");
+  const wanted = clusterId.trim().toLowerCase();
+  const allowed = ANY_OUTCOME.includes(outcome) ? [`--allow ${outcome}`] : [];
+  const command = [`bitnexus proof verify ${file} --cluster-id ${CLUSTER_ID.test(wanted) ? wanted : "CLUSTER-ID"}`, ...allowed, ...flags].join(" ");
 
   const [check, isBusy, problem] = useAction(async () => {
-    const wanted = clusterId.trim().toLowerCase();
     if (!CLUSTER_ID.test(wanted)) throw new Error("The cluster id must be 64 hexadecimal characters");
     setResult(null);
     const [{ checkFile }, { text, isStale }] = await Promise.all([import("./account_proof.js"), fetchProof()]);

@@ -11,6 +11,7 @@ const IDLE_FACTOR = 10;
  * Call `load` whenever `name` changes, and return `{data, problem, isLoading, retry}`. The previous result stays visible while loading.
  *
  * The query is repeated in the background after `version` changes, after a transient error, and after a local read.
+ * If a repetition fails, `data` stays alongside the `problem`, so that the view keeps its dialogs and their input.
  */
 export function useLiveQuery(name, version, load) {
   const [state, setState] = useState({ name });
@@ -20,7 +21,7 @@ export function useLiveQuery(name, version, load) {
   const timed = useRepeat(version !== loadedVersion.current || isTransient(state.problem) || (state.data?.isStale && !mayBeStale()), retry);
   useEffect(() => {
     let isCurrent = true;
-    const settle = (next) => isCurrent && setState({ name, ...next });
+    const settle = (next) => isCurrent && setState((last) => ({ name, data: last.name === name ? last.data : undefined, ...next }));
     loadedVersion.current = version;
     timed(load).then((data) => settle({ data }), (problem) => settle({ problem }));
     return () => {

@@ -1,10 +1,13 @@
 // Hash routing. The URL fragment holds a view, its subject and its filters, as in
 // "#user/ada?kind=deposit". These links are permanent and work on every node.
-// Each navigation loads the view again. The scroll position of each history entry is saved, so that Back restores it.
+// Each navigation loads the view again. The scroll position and the expanded lists of each history entry are saved, so that Back restores them.
+
+import { useState } from "./vendor/preact.js";
 
 const OLD_NAMES = new Map([["receipt", "transaction"]]);
 const PAGE_FILTER = /^after$|page$/;
 const positions = new Map();
+const visitStates = new Map();
 let visit = null;
 let visits = 0;
 let round = 0;
@@ -43,6 +46,16 @@ export function reloadView() {
   round += 1;
   wantedScroll = scrollY;
   show({ ...readAddress(), round });
+}
+
+/** Like `useState`, but Back and Forward restore the value that a history entry had under `name`. */
+export function useVisitState(name, initial) {
+  const [value, setValue] = useState(() => visitStates.get(`${visit} ${name}`) ?? initial);
+  const save = (next) => {
+    visitStates.set(`${visit} ${name}`, next);
+    setValue(next);
+  };
+  return [value, save];
 }
 
 /** True if the user has not navigated since the page was loaded. */

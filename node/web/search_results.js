@@ -41,7 +41,7 @@ export function MatchingAccounts({ text, linkTo, filters }) {
   const scan = useScan("accounts", (after) => {
     checkMetadata(filters ?? {});
     return fetchFresh("api/v1/ledger/accounts", { contains: text, ...filters, after, limit: PAGE_ROWS });
-  }, { rows: PAGE_ROWS });
+  }, { rows: PAGE_ROWS, name: JSON.stringify([text, filters]) });
   return html`
     <section aria-label="Accounts"><div class="heading"><h2>Accounts</h2></div>
       <div class="panel">${scan.rows.length > 0 && html`<table class="entries">
@@ -59,7 +59,7 @@ export function MatchingAccounts({ text, linkTo, filters }) {
 
 /** The newest transfers that match the filters of the Transfers page. */
 function FilteredTransfers({ title, query, nothing }) {
-  const scan = useScan("transfers", (after) => fetchFresh(ACTIVITY_PATH, { ...query, after, limit: FILTER_LIMITS.rows }), FILTER_LIMITS);
+  const scan = useScan("transfers", (after) => fetchFresh(ACTIVITY_PATH, { ...query, after, limit: FILTER_LIMITS.rows }), { ...FILTER_LIMITS, name: title });
   return html`
     <section aria-label=${title}><div class="heading"><h2>${title}</h2>
       ${scan.rows.length > 0 && html`<a href=${addressOf("transfers", null, query)}>Refine or download</a>`}</div>

@@ -40,7 +40,7 @@ export function SignIn({ reason, onToken }) {
         <input id="token" type="password" autocomplete="current-password" spellcheck="false" required
           value=${text} onInput=${(event) => setText(event.target.value)} />
         <button class="main" disabled=${isBusy}>Sign in</button>
-        <p class="soft">The cluster operator creates tokens with <code>bitnexus token issue</code>.
+        <p class="soft">The cluster operator creates tokens with <code>bitnexus token issue NAME --may read</code>.
           Your token is stored only until you close this tab.</p>
       </form>
     </main>`;

@@ -1,7 +1,7 @@
 // The history of an order: a payment or a hold with all its follow-ups, their totals, and the groups that they belong to.
 
-import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
+import { useVisitState } from "./router.js";
 import { AccountLink, Author, Day, QueryResult } from "./components.js";
 import { useLiveQuery } from "./query.js";
 import { Changes } from "./controls.js";
@@ -16,7 +16,7 @@ const SHOWN_GROUPS = 5;
 
 /** Query the `steps` of the order that `transfer` belongs to, oldest first. `isWhole` is false until `extend` has loaded all of them. */
 export function useStory(transfer, version) {
-  const [limit, setLimit] = useState(STEPS);
+  const [limit, setLimit] = useVisitState("steps", STEPS);
   const name = `story ${transfer.id} ${limit} ${transfer.expires_at} ${JSON.stringify(transfer.remaining)}`;
   return { ...useLiveQuery(name, version, () => readStory(transfer, limit)), extend: () => setLimit(limit + STEPS) };
 }
@@ -32,9 +32,9 @@ async function readStory(transfer, limit) {
   let isWhole = !root.original;
   // The loop also visits the steps that it appends, and so finds the refunds of each capture.
   for (const step of steps) {
-    let after = (step.kind === "hold" && !step.reason) || refundedOf(step).length > 0 ? "" : null;
+    let after = step === root || (step.kind === "capture" && !step.reason) ? "" : null;
     while (after !== null && steps.length < limit) {
-      const page = await fetchFresh(`${transferPath(step.id)}/follow-ups`, { after, limit: Math.min(STEPS, limit - steps.length) });
+      const page = await fetchFresh(`${transferPath(step.id)}/follow-ups`, { outcome: "any", after, limit: Math.min(STEPS, limit - steps.length) });
       steps.push(...page.transfers);
       after = page.next;
     }
@@ -83,9 +83,9 @@ const Step = ({ step, first, isCurrent }) => html`
 
 function Group({ group: { members, size }, access }) {
   const { transfer: { index, position: placed, group } } = members.find(({ transfer }) => transfer);
-  const changes = (kind, position) => kind !== "open" && access.users.length === 0 && html`<${Changes} index=${index} position=${placed - group.position + position} />`;
+  const changes = (kind, position, account) => kind !== "open" && html`<${Changes} account=${account} index=${index} position=${placed - group.position + position} access=${access} />`;
   const otherRow = ({ id, kind, position, account, reason, author }) => html`<tr key=${id}><td class="date"></td>
-    <td class="what">${kindText(kind)}<${Author} of=${author} />${!reason && changes(kind, position)}</td>
+    <td class="what">${kindText(kind)}<${Author} of=${author} />${!reason && changes(kind, position, account)}</td>
     <td class="party" colspan="2">${account && html`<${AccountLink} account=${account} />`}</td>
     <td class="status"><${Status} status=${reason ? "declined" : "accepted"} />${reason && html`<small>${declineText({ reason })}</small>`}</td><td></td></tr>`;
   const hidden = size - members.length;

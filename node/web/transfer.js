@@ -46,8 +46,7 @@ function Transfer({ transfer, cluster, access, reload }) {
   return html`
     <div class="heading"><div class="headline"><${Title} kind=${amounts.length > 0 && kind}>
       ${amounts.length ? html`<${Totals} of=${amounts} />` : kind}<//><${Status} transfer=${transfer} /></div>
-      <div class="take-away"><${Actions} actions=${actions} version=${JSON.stringify(subjects.map(({ remaining }) => remaining))}
-        access=${access} onRecorded=${reloadAll} /></div></div>
+      <div class="take-away"><${Actions} actions=${actions} access=${access} reload=${reloadAll} /></div></div>
     <${Freshness} data=${{ ...transfer, read_index: cluster?.applied_index }} />
     <${Outcome} transfer=${transfer} />
     <${MarkNotes} marks=${marks} transfer=${transfer} />

@@ -1,8 +1,10 @@
 // The actions on a transfer: refund a payment, and capture, increase or release a hold. `actions.js` defines an action.
 
 import { html } from "./html.js";
+import { basisOf } from "./actions.js";
 import { InputError, readAmount } from "./amount_input.js";
 import { AccountLink, Facts } from "./components.js";
+import { transferPath } from "./history.js";
 import { Money, negate, showAmount, signOf, sumOf } from "./money.js";
 import { decimalsIn, negated, partOf, partiesOf, shareAmong, sideOf, totalsOf } from "./remainders.js";
 import { isInScope, mayPay } from "./rights.js";
@@ -25,9 +27,10 @@ export function transferActions(transfer, access, cluster) {
   const covers = (sign) => partiesOf(transfer, sign).every((name) => isInScope(access, name));
   const mayEnd = covers(1) && transfer.remaining.length > 0;
   const isExact = cluster?.chain_format >= 3;
-  if (transfer.kind !== "hold") return mayEnd ? [refund(transfer, isExact)] : [];
+  const basis = basisOf(transfer.kind === "hold" ? "hold" : "payment", transferPath(transfer.id), transfer, ["status", "remaining", "expires_at"]);
+  if (transfer.kind !== "hold") return mayEnd ? [{ ...refund(transfer, isExact), basis }] : [];
   if (transfer.status !== "held") return [];
-  return [mayEnd && capture(transfer, isExact), covers(-1) && increase(transfer), mayEnd && release(transfer, isExact)].filter(Boolean);
+  return [mayEnd && capture(transfer, isExact), covers(-1) && increase(transfer), mayEnd && release(transfer, isExact)].filter(Boolean).map((action) => ({ ...action, basis }));
 }
 
 /** The action that previews the request of the form for a new transfer. */

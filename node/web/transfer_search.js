@@ -1,13 +1,13 @@
 // The search of the transfers view: its fields, and a scan that shows its progress and can be stopped or saved as CSV.
 
-import { useEffect, useRef, useState } from "./vendor/preact.js";
+import { useEffect, useRef } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { InputError, readAmount } from "./amount_input.js";
 import { ErrorNote, Freshness, QueryResult, saveFile } from "./components.js";
 import { useQuery } from "./query.js";
 import { transfersCsv } from "./csv.js";
 import { fetchFresh } from "./history.js";
-import { addressOf } from "./router.js";
+import { addressOf, useVisitState } from "./router.js";
 import { useScan } from "./scan.js";
 import { checkMetadata } from "./search_form.js";
 import { MatchingAccounts } from "./search_results.js";
@@ -29,7 +29,7 @@ export const TRANSFER_SEARCH = { title: "Search transfers", summary: "Search by 
 
 export function SearchResults({ query }) {
   const firstPage = useRef(null);
-  const [shown, setShown] = useState(PAGE_ROWS);
+  const [shown, setShown] = useVisitState("shown results", PAGE_ROWS);
   const isSaving = useRef(false);
   const scan = useScan("transfers", async (after) => {
     checkMetadata(query);

@@ -2,11 +2,11 @@
 
 import { useEffect, useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
-import { addressOf } from "./router.js";
+import { addressOf, useVisitState } from "./router.js";
 import { AccountTags } from "./account_actions.js";
 import { ErrorNote, Loading } from "./components.js";
 import { useLiveQuery, useQuery } from "./query.js";
-import { fetchFresh } from "./history.js";
+import { fetchFresh, requireBlock } from "./history.js";
 import { Money, SignNote, negate, signOf, sumOf } from "./money.js";
 import { count, number } from "./format.js";
 
@@ -21,12 +21,15 @@ export const BALANCE_COLUMNS = [["held", "On hold"], ["available", "Available"],
 
 export const accountsIn = (sums) => sums.reduce((total, one) => total + one.accounts, 0);
 
-/** Return the next page that has rows, or else the last page. It stops early if `onProgress` returns false. */
-async function readPage(query, onProgress = () => true) {
+/** Return a full page, or else the last page. A busy node ends its pages early, so this joins them until `onProgress` returns false. */
+async function readPage({ limit = PAGE_ROWS, ...query }, onProgress = () => true) {
+  const rows = [];
   let page = { next: query.after };
-  do page = await fetchFresh(TREE_PATH, { limit: PAGE_ROWS, ...query, after: page.next });
-  while (page.rows.length === 0 && page.next !== null && onProgress(page));
-  return page;
+  do {
+    page = await fetchFresh(TREE_PATH, { ...query, limit: limit - rows.length, after: page.next });
+    rows.push(...page.rows);
+  } while (rows.length < limit && page.next !== null && onProgress(page));
+  return { ...page, rows };
 }
 
 /** Query the first page of a tree, and again after `version` changes. `progress` is set while the node computes the sums. */
@@ -39,6 +42,7 @@ export function useTree(query, version) {
     current.current = null;
   }, []);
   const found = useLiveQuery(name, version, async () => {
+    await requireBlock(query.at_index);
     const page = await readPage(query, (one) => {
       setProgress(one);
       return current.current === name;
@@ -53,7 +57,7 @@ export const Progress = ({ of: page }) => (page ? html`<p class="loading" role="
 
 /** A table that starts from `root`, a result of `useTree`. If `isBrief` is set, the groups start collapsed and there is no total. */
 export function AccountTree({ root, columns, isBrief = false, linkOf = (name) => addressOf("account", name) }) {
-  const [{ toggled, extraPages }, setView] = useState({ toggled: [], extraPages: [] });
+  const [{ toggled, extraPages }, setView] = useVisitState(`tree ${root.query.prefix}`, { toggled: [], extraPages: [] });
   const [startsOpen] = useState(!isBrief && accountsIn(root.sums) <= EXPANDED_ACCOUNTS);
   const pages = useRef({});
   if (pages.current.root !== root) pages.current = { root, read: new Map() };
@@ -71,7 +75,7 @@ export function AccountTree({ root, columns, isBrief = false, linkOf = (name) =>
   const line = ({ row, prefix, depth, isOwn, isExpanded }) => {
     const indent = `depth-${Math.min(depth, MAX_INDENT)}`;
     if (!row) return html`<tr key="more ${prefix}" class="${indent} more"><td colspan=${columns.length + 1}>
-      <button type="button" class="link" onClick=${() => showMore(prefix)}>Show more</button></td></tr>`;
+      <span class="soft">This list is incomplete. </span><button type="button" class="link" onClick=${() => showMore(prefix)}>Show more</button></td></tr>`;
     const label = row.name.slice(prefix.length) || row.name || ":";
     if (row.is_group && !isOwn) return html`<tr key="group ${row.name}" class="${indent} group ${isExpanded ? "expanded" : ""}">
       <td><button type="button" class="opener" aria-expanded=${isExpanded} onClick=${() => toggle(row.name)}>

@@ -83,7 +83,7 @@ export function Totals({ user, selection, rows }) {
   if (overLimit) {
     // The first sentence names the limit. The second is advice for API clients.
     const [limit] = overLimit.detail.split(". ");
-    return html`<p class="soft">No totals. ${limit}. Choose a shorter period, or run <code>bitnexus totals</code>.</p>`;
+    return html`<p class="soft">No totals. ${limit}. Choose a shorter period, or run <code>bitnexus totals USER</code>.</p>`;
   }
   if (problem?.status === 400) return html`<p class="soft">No totals: ${asSentence(problem.message)}</p>`;
   if (!data || (data.totals.length === 0 && data.without_amount === 0)) return null;

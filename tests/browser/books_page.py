@@ -8,6 +8,7 @@ from tests.node.books_stage import served_books
 from tests.support.loop_thread import LoopThread
 
 MARKUP = '<img src="x" onerror="document.title = 1"><i>tea</i>'
+UNAVAILABLE = {"status": 503, "json": {"detail": "no leader is known"}}
 PHONE = {"viewport": {"width": 360, "height": 700}, "has_touch": True, "color_scheme": "dark"}
 
 
@@ -27,6 +28,11 @@ def visit(page, books, address, token="admin"):  # noqa: S107 - the name of a to
 
 def url_of(books):
     return str(books.http.base_url.join("/"))
+
+
+def stop_polls(page):
+    """Keep the page from noticing the ledger's changes, as it does between two polls."""
+    page.evaluate("Object.defineProperty(document, 'hidden', { value: true, configurable: true })")
 
 
 def search(page, text):

@@ -5,14 +5,13 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.books_page import PHONE, books, download, url_of, verify, visit
+from tests.browser.books_page import PHONE, UNAVAILABLE, books, download, url_of, verify, visit
 
 __all__ = ["books"]
 
 JANUARY = "from=2020-01-01&to=2020-01-31"
 SCROLLING = """[...document.querySelectorAll("html, .panel")]
   .filter((box) => box.scrollWidth > box.clientWidth).map((box) => box.tagName)"""
-UNAVAILABLE = {"status": 503, "json": {"detail": "no leader is known"}}
 OVERLOADED_NODE = """async () => {
   const entry = document.querySelector("script[type=module]").src;
   const load = (name) => import(entry.replace("/page.", `/${name}.`));
@@ -198,6 +197,9 @@ def test_older_holds_follow_the_ledger_although_their_sum_stays(page, books):
     visit(page, books, f"account/{ada}")
     shown = page.get_by_role("region", name="Open holds")
     page.get_by_role("button", name="Show older holds").click()
+    shown.get_by_role("link", name="hold 0.").click()
+    expect(page.get_by_text("reserved but has not moved")).to_be_visible()
+    page.go_back()
     expect(shown).to_contain_text("hold 0.")
 
     async def replace_oldest():

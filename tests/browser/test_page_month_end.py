@@ -112,6 +112,34 @@ def test_tree_sums_the_accounts_that_it_has_not_loaded(page, books, monkeypatch)
         page.get_by_role("button", name="Show more").click()
     expect(page.locator("a[title^='many:']")).to_have_count(250)
 
+    monkeypatch.setattr(account_tree, "PAGE_READS", 40)  # pages end early, as on a busy node
+    visit(page, books, "month-end")
+    page.get_by_role("button", name="many").click()
+    expect(page.locator("a[title^='many:']")).to_have_count(100)
+    page.emulate_media(media="print")
+    expect(page.get_by_text("This list is incomplete")).to_be_visible()
+    page.emulate_media(media="screen")
+    page.get_by_title("many:099").click()
+    expect(page.get_by_text("Opening balance").first).to_be_visible()
+    page.go_back()
+    expect(page.locator("a[title^='many:']")).to_have_count(100)
+
+    visit(page, books, "accounts?search=many")
+    page.get_by_role("button", name="Show more accounts").click()
+    page.get_by_role("link", name="many:099").click()
+    expect(page.get_by_role("link", name="Statement")).to_be_visible()
+    page.go_back()
+    expect(page.get_by_role("link", name="many:099")).to_be_visible()
+
+
+def test_report_as_of_a_block_beyond_the_chain_names_the_newest_block(page, books):
+    _, ada, _ = books.run(books.open())
+    newest = books.node.applied_index
+    for ahead, view in enumerate(("month-end", f"account-statement/{ada}"), 1):
+        visit(page, books, f"{view}?block={newest + ahead}")
+        message = f"There is no block {newest + ahead}. This node's newest block is {newest}."
+        expect(page.get_by_role("alert")).to_contain_text(message)
+
 
 @pytest.mark.parametrize("context_options", [PHONE])
 def test_amounts_with_18_decimals_fit_a_phone(page, books):

@@ -101,7 +101,9 @@ def test_no_link_leads_to_a_refusal(page, books, token):
 
 
 def test_a_token_with_a_prefix_opens_accounts_only_in_its_scope(page, books):
-    visit(page, books, "open-account", "ada-pay")
+    visit(page, books, "overview", "ada-pay")
+    expect(page.get_by_role("link", name="New transfer")).to_be_visible()
+    page.get_by_role("link", name="Open an account").click()
     page.get_by_label("Currency", exact=True).fill("EUR")
     page.get_by_label("Name").fill("eve-2")
     expect(page.get_by_role("main")).to_contain_text("scoped to these accounts: ada-*")

@@ -49,6 +49,7 @@ def test_a_revoked_token_leads_back_to_the_sign_in_page(page, guard):
     let_in("somebody-else")
     expect(page.get_by_role("alert")).to_contain_text("has been revoked")
     expect(token).to_be_visible()
+    expect(page).to_have_url(f"{url}/#overview")  # the next token may be another person's
     assert "Bearer" in str(challenges)
     assert "Basic" not in str(challenges), "browsers open their own dialog at it"
 

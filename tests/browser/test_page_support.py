@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from bitnexus import DeclinedError
 from bitnexus.node.api.handlers import account_reads
-from tests.browser.books_page import MARKUP, PHONE, books, search, visit
+from tests.browser.books_page import MARKUP, PHONE, UNAVAILABLE, books, search, stop_polls, visit
 from tests.storage.bank import ANN
 
 __all__ = ["books"]
@@ -116,6 +116,115 @@ def test_action_with_a_lost_response_is_recorded_once(page, books):
     assert ["80.00"] == balances(books, ada)
 
 
+def confirm_unaware(page, books, summary, change, noun):
+    """Confirm a dialog after a `change` that the page has not polled. It must record nothing."""
+    expect(page.get_by_role("button", name=summary)).to_be_enabled()
+    button = page.locator("dialog button.main")
+    stop_polls(page)
+    books.run(change)
+    index = books.node.applied_index
+    button.dispatch_event("click")
+    expect(page.get_by_role("dialog")).to_contain_text(f"The {noun} has changed")
+    expect(button).to_be_disabled()
+    assert index == books.node.applied_index
+
+
+def test_action_applies_only_to_the_state_that_the_user_saw(page, books):
+    node, (_, ada, shop) = books.node, books.run(books.open())
+    paid = books.run(node.transfer(ada, shop, "30", "EUR"))
+    visit(page, books, f"transfer/{paid.id}")
+    effect = start(page, "Refund", {"Amount": "10"})
+    confirm_unaware(page, books, "Refund 10.00", node.reverse(paid.id, amount="10"), "payment")
+    expect(page.get_by_role("dialog")).to_contain_text("20.00 EUR can be refunded")
+    page.get_by_role("button", name="Review the effect again").click()
+    expect(effect).to_contain_text("10.00 EUR can still be refunded")
+    confirm(page, "Refund 10.00 EUR")
+
+    visit(page, books, f"account/{ada}")
+    start(page, "Freeze")
+    freeze = node.update_account(ada, frozen="all")
+    confirm_unaware(page, books, "Freeze the debits", freeze, "account")
+    expect(effect).to_contain_text("“Freeze” no longer applies")
+    page.get_by_role("button", name="Cancel").click()
+
+    books.run(node.lock_period("2002-02-28"))
+    visit(page, books, "month-end")
+    start(page, "Reopen days", {"Last booking date": "2002-01-31"})
+    confirm_unaware(page, books, "Reopen the days", node.lock_period(None), "period lock")
+    expect(effect).to_contain_text("“Reopen days” no longer applies")
+
+
+def test_lost_request_is_not_sent_again_after_a_change(page, books):
+    _, ada, _ = books.run(books.open())
+    visit(page, books, f"account/{ada}")
+    expect(start(page, "Freeze")).to_contain_text("cannot pay")
+    page.route("**/ledger/operations", lambda route: route.abort(), times=1)
+    page.get_by_role("button", name="Freeze the debits").click()
+    expect(page.get_by_text("It is safe to send it again")).to_be_visible()
+    books.run(books.node.update_account(ada, frozen="all"))
+    page.get_by_role("button", name="Send again").click()
+    expect(page.get_by_text("not sent again, because the account has changed")).to_be_visible()
+    assert "all" == books.run(books.node.account(ada)).frozen
+
+
+def test_failed_background_read_keeps_each_dialog_and_its_input(page, books):
+    node, (bank, ada, shop) = books.node, books.run(books.open())
+    paid = books.run(node.transfer(ada, shop, "30", "EUR"))
+    for address, action, field, text in (
+        (f"transfer/{paid.id}", "Refund", "Memo", "Torn"),
+        (f"account/{ada}", "Change limits", "Ceiling", "500"),
+        ("month-end", "Lock a period", "Last booking date", "2003-01-31"),
+    ):
+        visit(page, books, address)
+        start(page, action, {field: text})
+        expect(page.locator("dialog button.main")).to_be_enabled()
+        page.route("**/api/v1/ledger/**", lambda route: route.fulfill(**UNAVAILABLE))
+        books.run(node.transfer(bank, shop, "1", "EUR"))
+        expect(page.locator("main > .note", has_text="may be out of date")).to_be_visible()
+        page.locator("dialog button.main").click()
+        expect(page.get_by_role("dialog")).to_contain_text("no leader is known")
+        expect(page.get_by_label(field)).to_have_value(text)
+        page.unroute_all(behavior="wait")
+
+
+def test_dialog_that_is_cancelled_while_the_node_is_slow_sends_nothing(page, books):
+    _, ada, _ = books.run(books.open())
+    visit(page, books, f"account/{ada}")
+    expect(start(page, "Freeze")).to_contain_text("cannot pay")
+    page.evaluate("""() => {
+      const send = fetch;
+      window.fetch = async (url, options) => {
+        window.fetch = send;
+        const text = await (await send(url, options)).text();
+        await new Promise((resolve) => { window.deliver = resolve; });
+        return { ok: true, text: () => text };
+      };
+      document.querySelector("dialog button.main").click();
+    }""")
+    page.wait_for_function("() => window.deliver")
+    page.get_by_role("button", name="Cancel").click()
+    page.evaluate("deliver()")
+    assert "bitnexus-action" not in page.evaluate("JSON.stringify(sessionStorage)")
+    assert books.run(books.node.account(ada)).frozen is None
+
+
+def test_scoped_token_sees_its_declined_refund_and_the_changes_of_its_account(page, books):
+    node, (_, ada, shop) = books.node, books.run(books.open())
+    paid = books.run(node.transfer(ada, shop, "30", "EUR"))
+    books.run(node.update_account(shop, floor="25", metadata={"tier": 2}))
+    with pytest.raises(DeclinedError):
+        books.run(node.reverse(paid.id))
+    visit(page, books, f"transfer/{paid.id}", "shop")
+    history = page.get_by_role("region", name="History")
+    expect(history.get_by_role("listitem").last).to_contain_text("Insufficient funds")
+    visit(page, books, f"account/{shop}", "shop")
+    page.get_by_role("button", name="Show changes").click()
+    changes = [re.compile("^In block"), "Floor: 0.00 → 25.00", "Metadata tier: none → 2"]
+    expect(page.locator(".change")).to_have_text(changes)
+    payers = books.read(f"transfers/{paid.id}/follow-ups", outcome="any", token="ada")
+    assert [] == books.run(payers)["transfers"], "a decline discloses the payee's balance"
+
+
 @pytest.mark.parametrize(("rest", "held"), [("release", 0), ("keep", 50)])
 def test_capture_moves_only_the_amount_that_was_confirmed(page, books, rest, held):
     node, (_, ada, shop) = books.node, books.run(books.open())
@@ -161,6 +270,7 @@ def test_actions_and_history_of_a_hold_from_sources_on_a_phone(page, books):
     visit(page, books, f"transfer/{hold.id}")
     effect = start(page, "Increase", {"Additional amount": "500"})
     expect(effect).to_contain_text("This would be declined: insufficient funds")
+    expect(effect).to_contain_text("available. The debit would leave less")
     page.get_by_label("Additional amount").fill("20")
     page.get_by_label("Expires").select_option("In 7 days")
     expect(effect).to_contain_text("50.00 EUR is on hold")
@@ -197,6 +307,8 @@ def test_account_is_frozen_and_limited_and_lists_its_declines(page, books):
     confirm(page, f"Freeze the debits of {ada}")
     expect(start(page, "Change limits", {"Ceiling": "50"})).to_contain_text("above this ceiling")
     books.run(node.update_account(ada, floor="3"))  # the form must not undo this
+    page.get_by_role("button", name="Review the effect again").click()
+    expect(page.get_by_label("Floor")).to_have_value("3.00")
     confirm(page, f"Change the limits of {ada}")
     for source, target in ((ada, shop), (shop, bank), (bank, ada)):
         with pytest.raises(DeclinedError):
@@ -204,6 +316,13 @@ def test_account_is_frozen_and_limited_and_lists_its_declines(page, books):
     page.reload()
     reasons = page.get_by_role("region", name="Declines").locator(".status small")
     expect(reasons).to_have_text(["Ceiling exceeded", "Account frozen"])
+    start(page, "Freeze")
+    confirm(page, f"Freeze {ada}")
+    expect(buttons(page)).to_have_text(["Unfreeze", "Change limits"])
+    effect = start(page, "Change limits", {"Floor": "1", "Ceiling": "500"})
+    expect(effect).to_contain_text("pay up to 99.00 EUR after it is unfrozen")
+    expect(effect).to_contain_text("receive up to 400.00 EUR after it is unfrozen")
+    page.get_by_role("button", name="Cancel").click()
     start(page, "Unfreeze")
     confirm(page, f"Unfreeze {ada}")
     account = books.run(node.account(ada))
