@@ -10,6 +10,8 @@ from psycopg import AsyncConnection
 
 STATE_TABLES: Final = frozenset({"account_states", "hold_states"})
 """The tables that `bitnexus.rebuild_states` refills."""
+_LOCK_TIMEOUT: Final = "SET LOCAL lock_timeout = '50ms';"
+"""Maintenance can lock an old partition for hours, and the copy must not wait for that lock."""
 _READABLE: Final = """
     SELECT relname FROM pg_class
     WHERE relnamespace = to_regnamespace('bitnexus') AND relname = ANY (%s)
@@ -63,10 +65,16 @@ _LOSSES: Final = {
 
 
 async def find_emptied_table(connection: AsyncConnection) -> str | None:
-    """Return the name of a readable table that has lost its oldest rows. Raises psycopg.Error."""
+    """Return the name of a readable table that has lost its oldest rows.
+
+    Raises LockNotAvailable if a table is locked, or another psycopg.Error.
+    """
     cursor = await connection.execute(_READABLE, (sorted(set().union(*_LOSSES)),))
     readable = {name async for (name,) in cursor}
     for tables, query in _LOSSES.items():
-        if readable.issuperset(tables) and (await connection.execute(query)).rowcount > 0:
-            return tables[0]
+        if readable.issuperset(tables):
+            cursor = await connection.execute(_LOCK_TIMEOUT + query)  # one implicit transaction
+            cursor.nextset()
+            if cursor.rowcount > 0:
+                return tables[0]
     return None

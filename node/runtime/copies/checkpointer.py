@@ -11,6 +11,7 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from random import Random
 from typing import NoReturn, Protocol
 
@@ -207,8 +208,9 @@ class Checkpointer:
         """Raise or clear the alarm for an emptied table, if that check is due."""
         if self._now() >= self._table_check_s:
             self._table_check_s = self._now() + TABLE_CHECK_S
-            table = await find_emptied_table(store.connection)
-            self.table_alarm = None if table is None else _emptied_table_alarm(table)
+            with suppress(psycopg.errors.LockNotAvailable):  # the next check tries again
+                table = await find_emptied_table(store.connection)
+                self.table_alarm = None if table is None else _emptied_table_alarm(table)
 
     async def _compare(self, store: CheckpointStore, last_index: int) -> None:
         """Raise CheckpointMismatchError if the database has a different block at `last_index`.

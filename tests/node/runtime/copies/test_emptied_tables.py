@@ -87,3 +87,18 @@ async def test_an_intact_copy_of_any_length_has_no_emptied_table(database, is_pr
             assert None is await find_emptied_table(store.connection)
             await store.append([block])
         assert None is await find_emptied_table(store.connection)
+
+
+async def test_a_lock_on_another_partition_does_not_stop_the_copy(database, monkeypatch):
+    """VACUUM FULL and a move to another tablespace hold this lock for a long time."""
+    monkeypatch.setattr(module, "TABLE_CHECK_S", 0)
+    chain = BankChain()
+    await copy_blocks(database, chain.blocks[:-1])
+    execute(database, "SELECT make_partitions(4096)")
+    chain.commit_index += 1
+    checkpointer = make_checkpointer(database, chain)
+    with psycopg.connect(database) as maintenance:
+        maintenance.execute("LOCK bitnexus.entries_4096")
+        async with running(checkpointer):
+            await until(lambda: checkpointer.lag == 0)
+    assert 0 == checkpointer.errors
