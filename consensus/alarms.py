@@ -66,6 +66,7 @@ SLOW_CODES: Final = (AlarmCode.SLOWDISK, AlarmCode.SLOWCPU)
 CONDITIONS: Final = {
     AlarmCode.CORRUPT: "is CORRUPT",
     AlarmCode.ROLLEDBACK: "is ROLLEDBACK",
+    AlarmCode.PENDING: "is unconfirmed",
     AlarmCode.NOSPACE: "has a full disk",
     AlarmCode.INDEX_NOSPACE: "has a full disk",
     AlarmCode.DISKFAULT: "has a disk fault",

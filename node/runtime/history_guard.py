@@ -98,7 +98,8 @@ class HistoryGuard:
     @property
     def not_ready_reason(self) -> str:
         """Why the node takes no part yet, or an empty string."""
-        if not self._started.is_set():
+        lacks_leader = self._raft.leader is None and not self._raft.is_silent
+        if not (self._started.is_set() or lacks_leader):  # the check may wait for a leader
             return "the node is checking for a rollback"
         return str(self._guard.pending_alarm or "")
 

@@ -221,7 +221,7 @@ class Guard:
     def pending_alarm(self) -> Alarm | None:
         """The PENDING alarm of an unconfirmed node, which names what the node waits for."""
         raft = self._raft
-        if raft.confirmation is None or raft.alarm is not None:
+        if raft.confirmation is None or self._replica.halt_reason is not None:
             return None
         copies = {
             name: self._details.get(name, "has not responded")
@@ -254,7 +254,8 @@ class Guard:
             return source
         best, end = confirmation.best, self._branches[source.name].end
         is_lagging = best > confirmation.own and best.last_index >= end.index
-        return source._replace(finding=Finding.NOTHING) if is_lagging else source
+        has_fetched = self._raft.log.expected_hash(end.index) == end.hash
+        return source._replace(finding=Finding.NOTHING) if is_lagging or has_fetched else source
 
     def _note(self, name: str, finding: Finding, detail: str = "") -> None:
         """Record a finding. Transactions of the old site are never forgotten."""

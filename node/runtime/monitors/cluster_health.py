@@ -19,6 +19,7 @@ _log = get_logger("members")
 ALARM_S: Final = 10.0
 """How long a problem must last to raise an alarm, so that a normal restart raises none."""
 _START_MAJORITY: Final = "Start a majority of the members, and check the network between them"
+_START_ALL: Final = "A voter is unconfirmed. Start all voters, and read that voter's alarm PENDING"
 _NOT_JOINED: Final = (
     "node has not joined the cluster yet. It needs `bitnexus member add` or `bitnexus member "
     "replace`, and a connection to the leader"
@@ -155,7 +156,9 @@ class ClusterHealth:
             if 0 < newest < chain_format
         ]
         if self._raft.leader is None and self._leaderless_s >= ALARM_S:
-            advice = self._rejoin_advice() or _START_MAJORITY
+            voters = self._raft.log.roster.latest.voters
+            is_pending = any(AlarmCode.PENDING in self._codes(voter) for voter in voters)
+            advice = self._rejoin_advice() or (_START_ALL if is_pending else _START_MAJORITY)
             found.append(
                 AlarmCode.LEADERLESS.alarm(
                     f"there has been no leader for {self.leaderless_s} s. {advice}"
@@ -205,12 +208,17 @@ class ClusterHealth:
         missing = [
             f"{member.name} is {state}"
             for member in self._tracker.members
-            if member.public_key in voters and (state := self._tracker.absence(member.public_key))
+            if member.public_key in voters and (state := self._absence(member.public_key))
         ]
         available = len(voters) - len(missing)
         if available >= majority_of(len(voters)):
             return ""
         return f"no majority: {available} of {len(voters)} voters available ({', '.join(missing)})"
+
+    def _absence(self, member: MemberId) -> str:
+        """Return why a voter counts towards no majority, or an empty string."""
+        state = self._tracker.absence(member)
+        return "unconfirmed" if not state and AlarmCode.PENDING in self._codes(member) else state
 
     def _codes(self, member: MemberId) -> set[AlarmCode]:
         """Return the codes of the alarms that a member has about itself."""

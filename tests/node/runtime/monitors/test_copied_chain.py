@@ -3,6 +3,7 @@
 import asyncio
 import re
 import shutil
+from contextlib import closing
 from unittest.mock import AsyncMock
 
 import pytest
@@ -12,8 +13,9 @@ from bitnexus.node.protocol.outcomes import RefusedError
 from bitnexus.node.recovery.repository.check import progress_file
 from bitnexus.node.runtime.monitors.history_watch import HistoryMonitor
 from bitnexus.node.runtime.node import Node
+from bitnexus.storage.chain.store import ChainStore
 from tests.node.cli_stage import run
-from tests.node.probes import alarm_codes, record
+from tests.node.probes import alarm_codes, leader_of, record
 from tests.node.real_nodes import cluster_folders, started_nodes
 from tests.node.runtime.monitors.copies import (
     copy,
@@ -174,3 +176,50 @@ async def test_a_backup_of_a_copied_chain_does_not_fill_an_empty_mount_point(tmp
     assert 30 == run(*backup, mount).code
     assert [] == list(mount.iterdir())
     assert 15 == run(*backup, tmp_path / "rescued").code
+
+
+async def test_the_other_voter_names_the_moved_voter_and_the_absent_voter(tmp_path):
+    configs = cluster_folders(tmp_path, 3)
+    await write_session(configs)
+    move(configs[0])
+    async with started_nodes(configs[:2]) as (_, other):
+        cause = "1 of 3 voters available (node1 is unconfirmed, node3 is unreachable)"
+        await until(lambda: cause in other.unready_reason)
+        with pytest.raises(RefusedError, match=re.escape(cause)):
+            await other.record_transaction(user_id="ada", kind="note", payload=1, timeout_s=0.1)
+
+
+async def test_a_moved_voter_waits_for_no_block_that_it_has_fetched(tmp_path, mount):
+    """The next comparison with the repository of an idle ledger is due only after an hour."""
+    configs = cluster_folders(tmp_path, 3)
+    await write_session(configs, **backups_in(mount))
+    await write_session(configs[:2], **backups_in(mount))
+    with closing(ChainStore.open(configs[0].chain_dir)) as chain:  # as a running voter knows it
+        state = replace(chain.hard_state, commit_index=chain.last_index)
+        chain.save(hard_state=state, truncate_from=None, blocks=())
+    move(configs[2])
+    async with Node(replace(configs[2], backup_repository=str(mount / "repository"))) as moved:
+        await until(lambda: "which this node lacks" in moved.unready_reason)
+        async with Node(configs[0]):
+            await until(lambda: moved.applied_index == state.commit_index)
+            moved._parts.histories.guard._update()
+            assert "waits for the voter node2. " in moved.unready_reason
+
+
+async def test_a_lagging_node_without_a_majority_reports_that_cause(tmp_path, mount):
+    configs = cluster_folders(tmp_path, 3)
+    await write_session(configs[:2], **backups_in(mount))
+    async with Node(replace(configs[2], **backups_in(mount))) as node:
+        await until(lambda: "no majority" in node.unready_reason)
+
+
+async def test_a_moved_node_that_was_removed_waits_for_nothing(tmp_path):
+    configs = cluster_folders(tmp_path, 3)
+    await write_session(configs)
+    move(configs[2])
+    async with started_nodes(configs[:2]) as nodes:
+        await record(nodes[0])
+        await leader_of(nodes).administration.remove("node3", timeout_s=120)
+        async with Node(configs[2]) as moved:
+            await until(lambda: "REMOVED" in alarm_codes(moved))
+            assert "PENDING" not in alarm_codes(moved)
