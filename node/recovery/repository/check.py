@@ -130,10 +130,7 @@ class RepositoryCheck:
         self._through = through
         self._now_s = now_s
         self._file = progress_file(data_dir, repository.location)
-        try:
-            self._spans = msgspec.json.decode(self._file.read_bytes(), type=list[_Span])
-        except OSError, ValueError:  # the check then reads the repository again
-            self._spans = []
+        self._spans = _load_spans(self._file)
         self._read_spans = self._read_segments = self._read_bytes = self._rewritten_blocks = 0
         self._filled_ends: set[int] = set()
         is_directory = isinstance(repository.objects, DirectoryObjects)
@@ -333,6 +330,16 @@ class RepositoryCheck:
     def _is_older(self, then_s: float, age_s: float) -> bool:
         """A time in the future counts as old, so a clock error cannot postpone a check."""
         return not 0 <= self._now_s - then_s < age_s
+
+
+def _load_spans(file: Path) -> list[_Span]:
+    """Return the saved spans, or none if the file is damaged, so that the check starts again."""
+    try:
+        spans = msgspec.json.decode(file.read_bytes(), type=list[_Span])
+    except OSError, ValueError:
+        return []
+    bounds = [bound for span in spans for bound in (span.first, span.end)]
+    return spans if bounds == sorted(bounds) else []
 
 
 def _is_rival(frame: bytes, own: Block) -> bool:

@@ -1,5 +1,6 @@
 """The check of a repository: its schedule, its cost, what it rewrites and what it leaves alone."""
 
+import re
 from contextlib import closing
 from random import Random
 
@@ -189,3 +190,21 @@ def test_the_command_reports_what_it_has_not_checked(node_at, tmp_path, monkeypa
     assert "ends at block 11" in first
     assert "11 blocks still unchecked" in first
     assert 0 < second["unchecked_blocks"] < 11
+
+
+def test_a_flipped_bit_in_the_saved_progress_raises_no_alarm_and_stops_no_check(checked):
+    checked.settle()
+    file = check_module.progress_file(checked.node, checked.repository.location)
+    content, before = file.read_bytes(), contents(checked.location)
+    bounds = re.finditer(rb"\[\d+,\d+", content)
+    for offset in (at for found in bounds for at in range(*found.span())):
+        for bit in range(4):  # the other bits turn no digit into a digit
+            flipped = bytes([content[offset] ^ 1 << bit])
+            file.write_bytes(content[:offset] + flipped + content[offset + 1 :])
+            for _ in range(8):
+                result = checked.run(after_s=0)
+                assert None is result.damage
+                if not result.has_due_work:
+                    break
+            assert (False, 0) == (result.has_due_work, result.unchecked_blocks), file.read_text()
+    assert before == contents(checked.location)
