@@ -57,8 +57,8 @@ class Confirmation:
 
     @property
     def best(self) -> Position:
-        """The end of the most up-to-date log among this member and the voters that have replied."""
-        replies = (reply for source, reply in self._replies.items() if source in reply.voters)
+        """The end of the most up-to-date log among this member's log and the replies."""
+        replies = (reply for reply in self._replies.values() if reply.voters)
         return max([self.own, *map(_position, replies)])
 
     @property

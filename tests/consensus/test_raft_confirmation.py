@@ -99,6 +99,101 @@ def test_member_votes_only_for_the_best_log_of_all_voters():
     assert network.hosts["b"].chain.holds(block.index, block.hash)
 
 
+def join_if_possible(network, name):
+    """Let a member join once all voters have replied. No member fetches blocks in the meantime."""
+    network.fetch = lambda *_: False
+    if network.run(LONG_US, lambda: network[name].may_join_voters):
+        with network.event(name) as raft:
+            raft.join_voters()
+    del network.fetch
+
+
+def test_leader_that_was_removing_itself_still_counts_as_a_voter():
+    network, _ = forgotten_payment()
+    network.change("a", ChangeKind.REMOVE, "a")
+    network.finish_saves()
+    network.crash("a")
+    network.drop("a")
+    network.start("a")
+    network.start("c")
+    join_if_possible(network, "b")
+    network.crash("a")
+    assert not network["b"].is_silent
+    assert not network.run(LONG_US, lambda: network.leader)
+
+
+def test_uncommitted_removal_excuses_no_voter():
+    network = led_network()
+    old = copy_of(network, "b")
+    network.change("a", ChangeKind.REMOVE, "c")
+    network.finish_saves()
+    network.crash("a")
+    network.drop("a")
+    network.elect("c")
+    block = network.propose("c", transaction(1))
+    network.settle()
+    network.crash("c")
+    network.drop("c")
+    restore(network, "b", old)
+    network.start("a")
+    join_if_possible(network, "b")
+    assert not network.run(LONG_US, lambda: network.leader)
+    network.start("c")
+    join_if_possible(network, "b")
+    assert network.run(LONG_US, lambda: network["b"].confirmation is None)
+    assert network.hosts["b"].chain.holds(block.index, block.hash)
+
+
+def add_member(network, name, *, is_read_replica=False):
+    network.join(name, is_read_replica=is_read_replica)
+    network.change(network.leader, ChangeKind.ADD, name)
+    network.run(LONG_US)
+
+
+def test_removed_members_do_not_stand_in_for_their_successors():
+    network = led_network()
+    old = copy_of(network, "a")
+    for removed, added in ["bd", "ce"]:
+        add_member(network, added)
+        network.change("a", ChangeKind.REMOVE, removed)
+        network.run(LONG_US)
+        network.poll_peers(removed)
+    network.crash("d")
+    network.crash("e")
+    restore(network, "a", old)
+    join_if_possible(network, "a")
+    assert network["a"].is_silent
+    assert {member_id("d"), member_id("e")} <= network["a"].confirmation.absent
+
+
+def test_only_voter_recovers_the_committed_blocks_of_a_read_replica():
+    network = led_network(1)
+    add_member(network, "b", is_read_replica=True)
+    old = copy_of(network, "a")
+    block = network.propose("a", transaction(1))
+    network.run(SECOND_US)
+    restore(network, "a", old)
+    join_if_possible(network, "a")
+    assert not network.run(LONG_US, lambda: network.leader)
+    network.poll_peers("a")
+    assert network.run(LONG_US, lambda: network.leader)
+    assert network.hosts["a"].chain.holds(block.index, block.hash)
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+def test_moved_voter_waits_neither_for_a_read_replica_nor_for_its_uncommitted_block(is_running):
+    network = led_network(1)
+    add_member(network, "b", is_read_replica=True)
+    network.propose("a", transaction(1))
+    network.deliver("a")
+    network.finish_save("b")
+    if not is_running:
+        network.crash("b")
+    restore(network, "a", copy_of(network, "a"))
+    join_if_possible(network, "a")
+    assert network.run(SECOND_US, lambda: network.leader == "a")
+
+
 def test_reply_from_before_the_start_is_ignored():
     network, _ = forgotten_payment()
     (request,) = network.sent("b", "c", StateRequest)
