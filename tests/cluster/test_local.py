@@ -269,6 +269,7 @@ async def test_a_copied_directory_records_although_its_embedded_database_is_new(
         assert cluster.postgres_dsn is not None
         receipt = await ledger.record_transaction(user_id="ada", kind="note", payload=1)
         assert receipt.index > 0
+    assert "node_confirmed" in (copied / "node1" / "log").read_text(), "the copy was not detected"
 
 
 @pytest.mark.asyncio
