@@ -137,4 +137,4 @@ class GuardHost:
         if first > copy.end:
             return Contained(end)
         branch = Ahead if first > chain.last_index else Forked
-        return branch(first, end, proof_of(committed[first]))
+        return branch(first, end, proof_of(committed[first]), last_term=committed[copy.end].term)

@@ -181,3 +181,16 @@ def beat(network, name="a"):
     network.now_us += network.config.idle_heartbeat_us
     network.tick(name)
     network.settle()
+
+
+def copy_of(network, name):
+    """A copy of a member's disk."""
+    chain = network.hosts[name].chain
+    return DurableChain(map(chain.block, range(chain.last_index + 1)), chain.hard_state)
+
+
+def restore(network, name, chain):
+    """Restarts a member, unconfirmed, on a copy of its disk."""
+    network.crash(name)
+    network.hosts[name].chain = chain
+    network.start(name, is_confirmed=False)

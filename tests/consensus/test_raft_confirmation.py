@@ -2,25 +2,14 @@
 
 import pytest
 
-from bitnexus.cluster.simulation.walks.chains import DurableChain, member_id, transaction
+from bitnexus.cluster.simulation.walks.chains import member_id, transaction
 from bitnexus.cluster.simulation.walks.delivery import SECOND_US
 from bitnexus.consensus.membership.changes import ChangeError, ChangeKind
 from bitnexus.consensus.messages import StateReply, StateRequest, VoteReply, VoteRequest
 from bitnexus.consensus.ready import Role
-from tests.consensus.raft_network import cut_off, led_network
+from tests.consensus.raft_network import copy_of, cut_off, led_network, restore
 
 LONG_US = 10 * SECOND_US
-
-
-def copy_of(network, name):
-    chain = network.hosts[name].chain
-    return DurableChain(map(chain.block, range(chain.last_index + 1)), chain.hard_state)
-
-
-def restore(network, name, chain):
-    network.crash(name)
-    network.hosts[name].chain = chain
-    network.start(name, is_confirmed=False)
 
 
 def forgotten_payment(size=3):

@@ -84,10 +84,15 @@ async def compare(copy: Copy, chain: ChainStore) -> Comparison:
     errors: tuple[type[Exception], ...] = (StorageError, *copy.errors)
     try:
         found = await search(copy, chain.last_index, lambda index: chain.header(index).hash)
-        if not isinstance(found, Branch) or (proof := await _read_proof(copy, found.first)) is None:
+        if not isinstance(found, Branch):
             return found
+        first = await _read_block(copy, found.first)
+        if first is None or (proof := proof_of(first)) is None:
+            return found
+        last = await _read_block(copy, found.end.index) or first
         check = await uninterrupted(partial(BranchCheck, chain, found.first))
-        return replace(found, proof=proof, is_harmless=await _is_harmless(copy, found, check))
+        is_harmless = await _is_harmless(copy, found, check)
+        return replace(found, proof=proof, is_harmless=is_harmless, last_term=last.term)
     except errors as error:
         return Unreadable(str(error).partition("\n")[0] or type(error).__name__)
 
@@ -143,12 +148,12 @@ def proof_of(block: Block) -> Proof | None:
     return Proof(block.hash, block.previous_hash, block.header.sealer)
 
 
-async def _read_proof(copy: Copy, index: int) -> Proof | None:
+async def _read_block(copy: Copy, index: int) -> Block | None:
     try:
         [block] = [block async for block in copy.blocks(index, index)]
     except GapError:
         return None
-    return proof_of(block)
+    return block
 
 
 async def _is_harmless(copy: Copy, branch: Branch, check: BranchCheck) -> bool:

@@ -91,6 +91,8 @@ class Branch(msgspec.Struct, frozen=True, tag=True):
     """Block `first`, unless it is unreadable or invalid, or begins another incarnation."""
     is_harmless: bool = False
     """True if the ledger is the same with and without the branch."""
+    last_term: int = 0
+    """The term of the last block, or of block `first` if the last block is unreadable."""
 
 
 class Ahead(Branch, frozen=True):

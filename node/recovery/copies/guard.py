@@ -245,15 +245,18 @@ class Guard:
         return Facts(self.standing, self._is_recovered, self._raft.alarm is not None, sources)
 
     def _excuse_lag(self, source: Source) -> Source:
-        """Ignore the newer blocks of a copy if another voter's log is long enough to have them.
+        """Ignore the newer blocks of a copy if another voter's log is new enough to have them.
 
         The node then votes only for such a log, and checks the copy again once it is confirmed.
         """
         confirmation = self._raft.confirmation
         if source.finding is not Finding.AHEAD or confirmation is None:
             return source
-        best, end = confirmation.best, self._branches[source.name].end
-        is_lagging = best > confirmation.own and best.last_index >= end.index
+        best, branch = confirmation.best, self._branches[source.name]
+        end = branch.end
+        # The uncommitted blocks of a deposed leader can be as many, but have an earlier term.
+        reaches_end = best.last_index >= end.index and best.last_term >= branch.last_term
+        is_lagging = best > confirmation.own and reaches_end
         has_fetched = self._raft.log.expected_hash(end.index) == end.hash
         return source._replace(finding=Finding.NOTHING) if is_lagging or has_fetched else source
 

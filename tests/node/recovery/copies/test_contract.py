@@ -139,7 +139,8 @@ async def test_compare_proves_a_branch_and_reports_an_unusable_copy(place, tmp_p
             assert Empty() == await compare(stored, chain)
         await place.fill(STORED)
         async with place.open() as stored:
-            assert Ahead(4, end, proof_of(STORED[4])) == await compare(stored, chain)
+            proven = Ahead(4, end, proof_of(STORED[4]), last_term=STORED[END].term)
+            assert proven == await compare(stored, chain)
         async with place.open(cluster_id=bytes(32)) as stored:
             assert "belongs to cluster" in (await compare(stored, chain)).reason
         place.lose(4)
