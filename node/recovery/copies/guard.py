@@ -232,6 +232,9 @@ class Guard:
             return guard_alarms.pending_recovery(copies)
         names = {member.public_key: member.name for member in raft.log.roster.latest.members}
         absent = sorted(names.get(key, key.hex()[:8]) for key in raft.confirmation.absent)
+        ahead = [name for name in copies if self._sources[name].finding is Finding.AHEAD]
+        if ahead and not absent and raft.leader is None:
+            return guard_alarms.pending_rollback(ahead[0], self._branches[ahead[0]])
         return guard_alarms.pending_copy(copies, absent, has_leader=raft.leader is not None)
 
     @property

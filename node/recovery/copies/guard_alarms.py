@@ -24,6 +24,16 @@ def pending_copy(copies: Mapping[str, str], absent: Sequence[str], *, has_leader
     )
 
 
+def pending_rollback(setting: str, branch: Branch) -> Alarm:
+    """Return the alarm of a copied node if all voters are present, and lack a copy's blocks."""
+    return AlarmCode.PENDING.alarm(
+        f"this node's chain file is a copy, and no voter has all of the blocks {branch.first} to "
+        f"{branch.end.index} of the copy at {setting}. The node takes no part, because payments "
+        "may be lost. Stop all nodes, and recover the cluster from that copy with `bitnexus node "
+        "recover` (docs/operate/forced-recovery.md#keep-the-lost-blocks)"
+    )
+
+
 def pending_recovery(copies: Mapping[str, str]) -> Alarm:
     """Return the alarm of a recovered node. `copies` has the problem of each awaited copy."""
     cause = " and for ".join(_awaited(copies)) or "the check of the old members"

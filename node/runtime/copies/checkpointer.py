@@ -19,6 +19,7 @@ import psycopg
 
 from bitnexus.consensus.alarms import Alarm
 from bitnexus.consensus.block import Block
+from bitnexus.node.recovery.copies.copy import Ahead, Comparison, Contained, Unreadable
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import DamagedBlockError, StorageError
 from bitnexus.storage.postgres.checkpoint import (
@@ -121,14 +122,15 @@ class Checkpointer:
         self._forget_copied()
         return round(sum(rows for _, rows in self._copied) / RATE_S)
 
-    def note_comparison(self, error: str | None) -> None:
+    def note_comparison(self, found: Comparison) -> None:
         """Report the result of another connection to the database, unless `run` has started."""
         if self._has_started:
             return
-        if error is None:
-            self.last_error = None
-        else:
-            self._note_error(error)
+        self.last_error = None
+        if isinstance(found, Unreadable):
+            self._note_error(found.reason)
+        elif isinstance(found, Contained | Ahead):
+            self.checkpointed_index = found.end.index
 
     async def run(self) -> NoReturn:
         """Copy blocks until cancelled, retrying after database and storage errors."""
@@ -220,7 +222,9 @@ class Checkpointer:
         the hashes.
         """
         blocks = await self._source.committed_blocks(last_index, 1)
-        if await store.block_hash(last_index) != blocks[0].hash:
+        if (stored := await store.block_hash(last_index)) is None:
+            raise CheckpointMismatchError(last_index, _emptied_table_alarm("blocks").text)
+        if stored != blocks[0].hash:
             raise CheckpointMismatchError(self.checkpointed_index, "the chains have diverged")
 
     def _note_copied(self, blocks: Sequence[Block]) -> None:
@@ -267,7 +271,10 @@ class Checkpointer:
 
 
 def _emptied_table_alarm(table: str) -> Alarm:
-    remedy = "DROP SCHEMA bitnexus CASCADE, so that the nodes copy the chain again"
+    remedy = (
+        "DROP SCHEMA bitnexus CASCADE, so that the nodes copy the chain again. That statement also "
+        "drops your grants and dependent views"
+    )
     if table in STATE_TABLES:
         remedy = "SELECT bitnexus.rebuild_states()"
     return Alarm(

@@ -9,7 +9,7 @@ from typing import Final
 
 from bitnexus.consensus.raft import Raft
 from bitnexus.node.recovery.copies.compare import compare
-from bitnexus.node.recovery.copies.copy import Comparison, Unreadable
+from bitnexus.node.recovery.copies.copy import Comparison
 from bitnexus.node.recovery.copies.postgres import PostgresCopy
 from bitnexus.node.runtime.copies.checkpointer import Checkpointer
 from bitnexus.storage.chain.store import ChainStore
@@ -49,7 +49,7 @@ class PostgresComparison:
         async with aclosing(PostgresCopy(self._dsn, self._chain.cluster_id)) as copy:
             found = await compare(copy, self._chain)
         self._compared_s = time.monotonic()
-        self._checkpointer.note_comparison(found.reason if isinstance(found, Unreadable) else None)
+        self._checkpointer.note_comparison(found)
         return found
 
     @property

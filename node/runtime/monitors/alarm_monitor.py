@@ -113,7 +113,7 @@ class CheckpointLagMonitor:
         """The COPY alarm for a long outage or lag, unless the checkpointer has its own alarm."""
         if self._checkpointer.alarm is not None:
             return None
-        if self.failing_s >= OUTAGE_ALARM_S:
+        if self.failing_s >= OUTAGE_ALARM_S and self._checkpointer.last_error is not None:
             return AlarmCode.COPY.alarm(
                 f"PostgreSQL has been failing for {self.failing_s} s "
                 f"({self._checkpointer.last_error}). Start or repair the database. Copying "

@@ -102,3 +102,13 @@ async def test_a_lock_on_another_partition_does_not_stop_the_copy(database, monk
         async with running(checkpointer):
             await until(lambda: checkpointer.lag == 0)
     assert 0 == checkpointer.errors
+
+
+async def test_an_idle_copy_reports_emptied_blocks_and_no_divergence(database):
+    chain = BankChain()
+    await copy_blocks(database, chain.blocks[:-1])
+    execute(database, "TRUNCATE blocks")
+    checkpointer = make_checkpointer(database, chain)
+    async with running(checkpointer):
+        alarm = await until(lambda: checkpointer.alarm)
+    assert "bitnexus.blocks has lost rows" in alarm.text

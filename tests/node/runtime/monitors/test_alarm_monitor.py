@@ -110,6 +110,7 @@ def test_lagging_or_unreachable_postgres_raises_an_alarm():
     assert "has been failing for 10 s (connection refused)" in str(watch.alarm)
     copy.checkpointed_index += copy.lag
     copy.last_error, copy.lag = None, 0
+    assert "failing" not in str(watch.alarm)
     watch.check(6_000)
     assert (0, None) == (watch.lag_s, watch.alarm)
 

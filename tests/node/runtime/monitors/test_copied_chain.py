@@ -66,6 +66,9 @@ async def test_outdated_copies_seal_nothing_while_the_repository_is_unmounted(
         cause = "ROLLEDBACK" if voters == 1 else "node3 and for the copy .* which this node lacks"
         await until(lambda: all(re.search(cause, " ".join(node.alarms)) for node in nodes))
         assert not any(node.status().role == "leader" for node in nodes)
+        if voters == 3 and has_mount_point:
+            async with Node(configs[2]):
+                await until(lambda: "#keep-the-lost-blocks" in nodes[0].unready_reason)
     with pytest.raises(RefusedError):
         await write
 
@@ -223,3 +226,13 @@ async def test_a_moved_node_that_was_removed_waits_for_nothing(tmp_path):
         async with Node(configs[2]) as moved:
             await until(lambda: "REMOVED" in alarm_codes(moved))
             assert "PENDING" not in alarm_codes(moved)
+
+
+@pytest.mark.postgres
+async def test_an_unconfirmed_node_reports_the_real_lag_of_postgres(tmp_path, database):
+    configs = cluster_folders(tmp_path, 2)
+    receipt = await write_session(configs, postgres_dsn=database)
+    move(configs[0])
+    async with Node(replace(configs[0], postgres_dsn=database)) as node:
+        await until(lambda: "PENDING" in alarm_codes(node))
+        assert receipt.index <= node.metrics["checkpointed_index"]
