@@ -68,6 +68,11 @@ def check_balances(layout: Layout, movements: list[Movement]) -> Balances:
     if running.invalid_row or not layout.columns.is_statement:
         return running
     openings, closings = _stated_balances(layout, movements, running.direction)
+    total = total_of(movements)
+    ends = set(map(rounded, closings.possible))
+    # Two rows such as `Balance as of ...` are the opening and the closing balance if they add up.
+    starts = (value for value in closings.possible if value and total)
+    openings.possible.extend(value for value in starts if rounded(EXACT.add(value, total)) in ends)
     if (text := layout.options.closing_balance) is not None:
         given = Decimal(text)
         if closings.certain and not _has_size(given, closings.certain):
@@ -75,10 +80,21 @@ def check_balances(layout: Layout, movements: list[Movement]) -> Balances:
             return running._replace(mismatch=f"{detail} {given:f}.")
         closings = _Stated([given], [given])
     elif not running.is_running:  # In a T-account, the closing balance is on the opposite side.
-        total = total_of(movements)
-        ends = (EXACT.add(value, total) for value in openings.possible if value)
-        closings.possible.extend([end for end in ends if _has_size(end, closings.possible)])
+        reached = (EXACT.add(value, total) for value in openings.possible if value)
+        closings.possible.extend([end for end in reached if _has_size(end, closings.possible)])
     return _check_ends(layout, movements, running, openings, closings)
+
+
+def find_balance(layout: Layout, movements: list[Movement]) -> str | None:
+    """Return the name of a column or a row that has a balance, even with `--balance none`."""
+    if (at := layout.inference.balance_at) is not None:
+        return f"column {layout.columns.names[at]!r}"
+    total = total_of(movements)
+    for row, _, label, values in _balance_rows(layout):
+        is_named = label in {"opening", "closing"} or layout.reasons.get(row) == BALANCE_ROW
+        if is_named and values and not _has_size(total, values):  # `--balance-rows` skips totals.
+            return f"row {row}"
+    return None
 
 
 def _check_running(layout: Layout, movements: list[Movement]) -> Balances:
@@ -150,19 +166,13 @@ def _stated_balances(
 ) -> tuple[_Stated, _Stated]:
     """Return the opening and the closing balances. Balances between the payments are omitted."""
     stated = {"opening": _Stated([], []), "closing": _Stated([], [])}
-    grid = layout.grid
-    titles = [] if layout.options.where else list(grid.titles())
-    rows = [] if layout.options.balance == NO_COLUMN else [*titles, *layout.summaries]
+    rows = () if layout.options.balance == NO_COLUMN else _balance_rows(layout)
     order = _order(movements, direction)
     days = sorted({row.day for row in movements if row.day}) or [""]
-    for row, cells in rows:
-        parts = [part for cell in cells for part in (cell.split(": ") if ": " in cell else [cell])]
-        labeled = balance_side(parts)
-        if row in grid.skipped or not (labeled or layout.reasons.get(row) == BALANCE_ROW):
-            continue
+    for row, cells, labeled, values in rows:
         day = None
         with suppress(CellError, TableError):
-            day, _ = layout.dates.read(layout.columns.value("date", grid.padded(cells)))
+            day, _ = layout.dates.read(layout.columns.value("date", cells))
         if day and not days[0] <= day <= days[-1]:
             side = "opening" if day < days[0] else "closing"
         elif movements and movements[0].row < row < movements[-1].row:
@@ -170,12 +180,21 @@ def _stated_balances(
         else:
             is_above = bool(movements) and row < movements[0].row
             side = "opening" if day and is_above == (order > 0) else "closing"
-        values = list(_values(layout, row, grid.padded(cells), parts))
         side = labeled if labeled in stated else side
         stated[side].possible.extend(values)
         if labeled in stated:
             stated[side].certain.extend(values)
     return stated["opening"], stated["closing"]
+
+
+def _balance_rows(layout: Layout) -> Iterator[tuple[int, list[str], str | None, list[Decimal]]]:
+    """Yield each row that may state a balance, with its cells, `balance_side` and values."""
+    grid = layout.grid
+    for row, cells in [*(() if layout.options.where else grid.titles()), *layout.summaries]:
+        parts = [part for cell in cells for part in (cell.split(": ") if ": " in cell else [cell])]
+        side, padded = balance_side(parts), grid.padded(cells)
+        if row not in grid.skipped and (side or layout.reasons.get(row) == BALANCE_ROW):
+            yield row, padded, side, list(_values(layout, row, padded, parts))
 
 
 def _values(layout: Layout, row: int, cells: list[str], parts: list[str]) -> Iterator[Decimal]:

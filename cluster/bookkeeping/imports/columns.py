@@ -6,7 +6,7 @@ importer stops and names the option to pass. `doubts` then examines the remainin
 
 import re
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import combinations, product
 from typing import Final
 
@@ -36,6 +36,7 @@ from bitnexus.cluster.bookkeeping.imports.names import (
 from bitnexus.cluster.bookkeeping.imports.options import (
     ASSUMED_ENCODING,
     CONSTANT,
+    EMPTY_CELL,
     NO_COLUMN,
     FileOptions,
     TransferOptions,
@@ -148,6 +149,18 @@ class Columns:
         """Return `selector` as a word of a shell command."""
         return shlex.quote(self.selector(at))
 
+    def sign_option(self, at: int, debits: Collection[str]) -> str:
+        """Return the options with which the values `debits` of a column mean money out."""
+        values = shlex.quote(",".join(word or EMPTY_CELL for word in debits))
+        return f"`--sign-column {self.word(at)} --debit-values {values}`"
+
+    def sign_choices(self, at: int, words: Collection[str]) -> str:
+        """Return the advice to select the values that mean money out among a column's words."""
+        choices = " or ".join(self.sign_option(at, [word]) for word in sorted(words))
+        if "balance" in self.roles:  # `explain_signs` offers the choice that fits the balances.
+            choices = self.sign_option(at, ["A", "B"])
+        return f"list the values that mean money out, as in {choices}"
+
     def unsettled_status(self, cells: list[str]) -> str | None:
         """Return the status of a row that is pending or failed. Some banks put it in the date."""
         for role in ("status", "date") if self.has_amount else ():
@@ -250,14 +263,21 @@ class Columns:
             ]
         )
         candidates = [*named, *numeric]
-        self._ask("amount", candidates, " For two columns, pass `--debit COLUMN --credit COLUMN`.")
+        advice, assumed = " For two columns, pass `--debit COLUMN --credit COLUMN`.", None
         # A last row with totals fills both columns.
         for end, (debit, credit) in product(
             (None, -1), combinations([at for at in candidates if at in numbers], 2)
         ):
             if arithmetic.are_exclusive(numbers[debit][:end], numbers[credit][:end]):
-                self._assumed = {"debit": self.names[debit], "credit": self.names[credit]}
-                return
+                first, second = map(self.word, sorted((debit, credit)))
+                advice = (
+                    f" If {first} has the money out and {second} the money in, pass `--debit "
+                    f"{first} --credit {second}`, and otherwise swap them."
+                )
+                assumed = {"debit": self.names[debit], "credit": self.names[credit]}
+                break
+        self._ask("amount", candidates, advice)
+        self._assumed = assumed or self._assumed
 
     def _find_date(self) -> None:
         if self._options.dates == "as-written":

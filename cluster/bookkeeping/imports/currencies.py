@@ -125,6 +125,7 @@ class CurrencyColumns:
             if at not in self.amount_roles and at != roles.get("currency")
             if not has_unit or usual_role(names[at]) == "currency"
         ]
+        self._numbered = {at for at in coded if self._has_several_currencies(at)}
         self.billing_columns = [
             at
             for at in self._unexplained
@@ -162,7 +163,7 @@ class CurrencyColumns:
             yield from self._stated_for(role, cells)
         for at in self._unexplained:
             code = None if cells[at].istitle() else currency_code(cells[at])  # `Bob` is a name.
-            if at in self._named:
+            if at in self._named or (at in self._numbered and cells[at].strip() in _NUMBERS):
                 code = _stated_code(cells[at])
             if code and not any(
                 self._differs(other, cells) for other in self.originals.get(at, ())
@@ -204,6 +205,11 @@ class CurrencyColumns:
             (code for code in map(_code, parts) if code and code not in _WORDS), None
         )
         return StatedCurrency(code, self._source(at), is_certain=bool(unit)) if code else None
+
+    def _has_several_currencies(self, at: int) -> bool:
+        """Return whether a column has only currencies, which may be numbers, and more than one."""
+        codes = {_stated_code(cell) for cell in self._cells(at)}
+        return len(codes) > 1 and codes <= DECIMALS.keys()
 
     def _has_amounts(self, at: int) -> bool:
         if at in self._named and self._is_mostly(at, _NUMERIC_CODE.fullmatch):

@@ -3,15 +3,18 @@
 import shlex
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
+from decimal import Decimal
 from itertools import islice
 from typing import Final
 
 from bitnexus.cluster.bookkeeping.imports.amounts import SHARED_SYMBOLS
+from bitnexus.cluster.bookkeeping.imports.balances import Movement
 from bitnexus.cluster.bookkeeping.imports.currencies import StatedCurrency, title_currency
 from bitnexus.cluster.bookkeeping.imports.errors import Doubt, Proof
 from bitnexus.cluster.bookkeeping.imports.header import split_unit
 from bitnexus.cluster.bookkeeping.imports.layout import Layout
 from bitnexus.consensus.currencies import DECIMALS
+from bitnexus.node.protocol.amounts import EXACT
 
 _SHOWN: Final = 5
 
@@ -25,6 +28,7 @@ class CurrencyCheck:
         self._rows = 0
         self._stated: Counter[tuple[str, str | None, StatedCurrency]] = Counter()
         """How many rows have each account, currency as read, and stated currency."""
+        self._sums: defaultdict[str, Decimal] = defaultdict(Decimal)
         self._headings = [
             StatedCurrency(code, f"row {row}", is_certain=False)
             for row, cells in layout.grid.titles()
@@ -33,8 +37,9 @@ class CurrencyCheck:
         if unit := split_unit(name := columns.name("balance"))[1]:
             self._headings.append(StatedCurrency(unit, f"column {name!r}", is_certain=False))
 
-    def add(self, cells: list[str], account: str, currency: str | None) -> None:
-        """Add a row that is read in `currency`, or in its account's currency if that is None."""
+    def add(self, cells: list[str], row: Movement) -> None:
+        """Add a row. If it has no currency, it is read in its account's currency."""
+        currency = row.currency
         self._rows += 1
         stated = list(self._columns.currencies.stated(cells))
         if "currency" not in self._columns.roles and not any(found.is_certain for found in stated):
@@ -42,7 +47,8 @@ class CurrencyCheck:
         if currency and currency not in DECIMALS:  # A named asset, such as DAI, can use any symbol.
             stated = [found for found in stated if found.code not in SHARED_SYMBOLS]
         for found in stated:
-            self._stated[account, currency, found] += 1
+            self._stated[row.user, currency, found] += 1
+            self._sums[found.code] = EXACT.add(self._sums[found.code], row.amount)
 
     def doubts(self, currency_of: Callable[[str], str | None]) -> Iterator[Doubt]:
         """Yield a question if a column or a title contradicts a booked currency."""
@@ -69,7 +75,8 @@ class CurrencyCheck:
             text += " If a title does not apply to them, omit it with `--skip-rows ROWS`."
         # If all rows are foreign, their closing balance may be in that currency too.
         is_partial = bool(places) and foreign.total() < self._rows
-        yield Doubt(text, Proof.CLOSING_BALANCE if is_partial else Proof.NONE)
+        is_checked = is_partial and all(self._sums[stated.code] for stated in foreign)
+        yield Doubt(text, Proof.CLOSING_BALANCE if is_checked else Proof.NONE)
 
     def _advice(self, own_cells: dict[int, set[str]], booked: str) -> str:
         selector, options = self._columns.selector, self._layout.options
@@ -79,9 +86,12 @@ class CurrencyCheck:
             for cell in sorted({"", booked, *cells})
         )
         ignored = shlex.quote(",".join(map(selector, own_cells)))
-        text = (
-            f" Pass `{where}` to omit them, or `--ignore-columns {ignored}` if they are converted."
-        )
-        if options.is_import and self._layout.inference.confirmed and not options.closing_balance:
+        text = f" If they are converted to {booked}, pass `--ignore-columns {ignored}`."
+        rows = self._layout.sample.rows
+        if any(own_cells.values()) or any(
+            not cells[at].strip() for cells in rows for at in own_cells
+        ):
+            text = f" Pass `{where}` to omit them.{text}"
+        if options.is_import and self._columns.is_statement and not options.closing_balance:
             text += " Confirm the answer with `--closing-balance AMOUNT`."
         return text

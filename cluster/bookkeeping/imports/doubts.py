@@ -2,13 +2,16 @@
 
 import re
 import shlex
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from decimal import Decimal
 from itertools import islice, permutations
 from typing import Final
 
 from bitnexus.cluster.bookkeeping.imports import arithmetic
 from bitnexus.cluster.bookkeeping.imports.errors import Doubt, Proof
 from bitnexus.cluster.bookkeeping.imports.layout import Layout
+from bitnexus.cluster.bookkeeping.imports.money import MAX_SIGN_WORDS
 from bitnexus.cluster.bookkeeping.imports.names import (
     ACCOUNT_NAMES,
     CREDIT_WORDS,
@@ -18,18 +21,21 @@ from bitnexus.cluster.bookkeeping.imports.names import (
     listed,
     sign_word,
 )
+from bitnexus.cluster.bookkeeping.imports.options import NO_COLUMN
 from bitnexus.cluster.bookkeeping.imports.rows import HiddenRow
 from bitnexus.consensus.currencies import DECIMALS
 from bitnexus.node.protocol.amounts import EXACT
 
 _SHOWN: Final = 8
 _CENTS: Final = 100
+_DIRECTIONS: Final = 2
 _CARD: Final = re.compile(r"card|karte|kaart|carte|carta|tarjeta|kort|карт|卡|カー")
 
 
 def find_doubts(layout: Layout) -> list[Doubt]:
     """Return the questions that the header and a sample of the rows leave open."""
-    checks = (_rows, _direction, _debit_values, _units, _statuses, _amounts, _currency, _dates)
+    signs = (_direction, _sign_columns, _debit_values)
+    checks = (_rows, *signs, _units, _statuses, _amounts, _currency, _dates, _notes)
     return [doubt for check in checks if layout.sample.rows for doubt in check(layout)]
 
 
@@ -39,10 +45,14 @@ def _rows(layout: Layout) -> Iterator[Doubt]:
     at = next((places[name] for name in ACCOUNT_NAMES if name in places), None)
     is_free = at in columns.unassigned() and not layout.selection.uses(at)
     if columns.is_statement and is_free and at is not None and len(sample.distinct(at)) > 1:
+        sums: defaultdict[str, Decimal] = defaultdict(Decimal)
+        for cells, value in zip(sample.rows, sample.net, strict=True):
+            sums[cells[at]] = EXACT.add(sums[cells[at]], value)
         yield Doubt(
             "The file has rows of several accounts. Select the rows of this account with "
             f"{layout.selection.choices(at, sample.rows)}. If the column names the payers, pass "
-            f"`--ignore-columns {columns.word(at)}`."
+            f"`--ignore-columns {columns.word(at)}`.",
+            Proof.BALANCES if all(sums.values()) else Proof.NONE,
         )
     if HiddenRow in map(type, sample.rows) and not layout.grid.kept.has_hidden:
         yield Doubt("The sheet has hidden rows. Pass `--skip-rows hidden` or `--keep-rows hidden`.")
@@ -56,30 +66,47 @@ def _direction(layout: Layout) -> Iterator[Doubt]:
     into, out = sum(value > 0 for value in sample.values), sum(value < 0 for value in sample.values)
     is_card = into >= out and any(_CARD.search(fold(name)) for name in columns.names)
     is_checked = layout.inference.confirmed or ("balance" in columns.roles and into + out == 1)
-    if not into or not (is_card or (into > 2 * out and not is_checked)):
-        return
-    text = (
-        "Most amounts are positive, so the direction is unclear. Pass `--unsigned credit` if they "
-        "are money in, or `--unsigned debit` if they are money out, as on a card statement."
-    )
-    sizes = {at: len({cells[at] for cells in sample.rows}) for at in columns.unassigned()}
-    marks = (at for at in sorted(sizes, key=sizes.__getitem__) if 1 < sizes[at] <= _SHOWN)
-    for at in islice((at for at in marks if at not in sample.numbers and not out), 1):
-        text += (
-            f" If column {columns.names[at]!r} ({_quoted(sample.distinct(at))}) gives the "
-            f"direction, pass `--sign-column {columns.word(at)} --debit-values A,B` instead."
+    is_unchecked = layout.options.is_import and layout.options.balance == NO_COLUMN
+    is_mostly_in = into > (out if is_unchecked else 2 * out)
+    if into and (is_card or (is_mostly_in and not is_checked)):
+        yield Doubt(
+            "Most amounts are positive, so the direction is unclear. Pass `--unsigned credit` if "
+            "they are money in, or `--unsigned debit` if they are money out, as on a card "
+            "statement.",
+            Proof.CLOSING_BALANCE,
         )
-    yield Doubt(text, Proof.CLOSING_BALANCE)
+
+
+def _sign_columns(layout: Layout) -> Iterator[Doubt]:
+    """Ask about the columns with few values if no amount has a sign."""
+    columns, options, rows = layout.columns, layout.options, layout.sample.rows
+    is_open = options.sign is None and (options.is_import or not options.unsigned)
+    is_unchecked = columns.is_statement and layout.inference.balance_at is None
+    if not (is_open and is_unchecked and layout.money.has_no_signs):
+        return
+    texts = []
+    for at in columns.unassigned():
+        words = {sign_word(cells[at]) for cells in rows}
+        is_pair = len(rows) == _DIRECTIONS and not options.unsigned  # No value can repeat.
+        is_mark = len(words) < len(rows) or "" in words or is_pair
+        is_text = at not in columns.currencies.originals and not re.search(r"\d", "".join(words))
+        if 1 < len(words) <= MAX_SIGN_WORDS and is_mark and is_text:
+            advice = columns.sign_choices(at, words)
+            texts.append(f"If column {columns.names[at]!r} gives the direction, {advice}.")
+    if texts:
+        advice = "Otherwise pass `--sign-column none`, unless balances confirm the amounts."
+        yield Doubt(" ".join(["No amount has a sign.", *texts[:_SHOWN], advice]))
 
 
 def _debit_values(layout: Layout) -> Iterator[Doubt]:
     columns, options = layout.columns, layout.options
-    if "sign" not in columns.roles or options.unsigned:
+    if "sign" not in columns.roles:
         return
     words = {sign_word(columns.value("sign", cells)) for cells in layout.sample.rows}
     others = words - layout.money.debit_values
     unclear = others - CREDIT_WORDS
-    if options.debit_values and unclear and (others == words or others & CREDIT_WORDS):
+    is_open = options.debit_values and not options.unsigned
+    if is_open and unclear and (others == words or others & CREDIT_WORDS):
         yield Doubt(
             f"Column {columns.name('sign')!r} has values that are not known to mean money in: "
             f"{_quoted(sorted(unclear))}. Add them to `--debit-values A,B`, or pass "
@@ -87,8 +114,8 @@ def _debit_values(layout: Layout) -> Iterator[Doubt]:
         )
     elif not options.debit_values and "-" in words and len(words) > 1 and unclear == words:
         yield Doubt(
-            f"In column {columns.name('sign')!r}, '-' can be a minus sign or an empty cell. List "
-            "the values that mean money out in `--debit-values A,B`."
+            f"In column {columns.name('sign')!r}, '-' can be a minus sign or an empty cell. To "
+            f"decide, {columns.sign_choices(columns.roles['sign'], words)}."
         )
 
 
@@ -164,6 +191,23 @@ def _dates(layout: Layout) -> Iterator[Doubt]:
         if name := layout.inference.options.get(role):
             text = f"column {name!r} appears to be the {role}, but is not used"
             yield Doubt(f"{text}. Pass `--{role} {shlex.quote(name)}`.", Proof.NONE)
+
+
+def _notes(layout: Layout) -> Iterator[Doubt]:
+    """Ask before the payees of a list can read a column that is usually internal."""
+    columns, options = layout.columns, layout.options
+    is_open = options.is_import and options.memo is None and not columns.is_statement
+    for at in [columns.roles.get("memo"), *columns.fallback_memos] if is_open else ():
+        if (
+            at is not None
+            and fold(columns.names[at]) in {"note", "notes"}
+            and layout.sample.cells(at)
+        ):
+            yield Doubt(
+                f"Both parties can read a memo. Pass `--memo {columns.word(at)}` to record that "
+                f"column, or `--ignore-columns {columns.word(at)}` if it is private.",
+                Proof.NONE,
+            )
 
 
 def _quoted(values: Iterable[str]) -> str:

@@ -36,6 +36,8 @@ class Doubt(NamedTuple):
     text: str
     settled_by: Proof = Proof.BALANCES
     """The weakest proof that settles the question, or `NONE` if no balance can."""
+    shows_balance: bool = False
+    """Whether the file appears to have a balance or a total, which contradicts `--balance none`."""
 
     def yields_to(self, proof: Proof) -> bool:
         """Return whether a proof settles the question."""

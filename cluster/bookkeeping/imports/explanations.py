@@ -5,7 +5,7 @@ An option is offered only if the amounts add up with that option.
 
 import shlex
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from decimal import Decimal
 from itertools import islice, product
 from typing import Final
@@ -21,16 +21,22 @@ from bitnexus.cluster.bookkeeping.imports.balances import (
 from bitnexus.cluster.bookkeeping.imports.dates import label_of
 from bitnexus.cluster.bookkeeping.imports.inference import HEAD_ROWS
 from bitnexus.cluster.bookkeeping.imports.layout import Layout
+from bitnexus.cluster.bookkeeping.imports.money import MAX_SIGN_WORDS
 from bitnexus.cluster.bookkeeping.imports.names import fold, sign_word
-from bitnexus.cluster.bookkeeping.imports.options import EMPTY_CELL
 from bitnexus.node.protocol.amounts import EXACT
 
-_MAX_MARKS: Final = 6
+_MIN_SUMMED_ROWS: Final = 3
+"""The fewest rows that a total can sum. With fewer, a match is often chance, as in 10, 20, 30."""
 _SHOWN_ROWS: Final = 3
 
 
-def explain_difference(layout: Layout, rows: list[Movement], period: Period, start: str) -> str:
-    """Describe the difference and its possible causes. `start` names the opening balance."""
+def explain_difference(
+    layout: Layout, rows: list[Movement], period: Period, start: str, others: Iterable[str] = ()
+) -> str:
+    """Describe the difference and its possible causes. `start` names the opening balance.
+
+    The texts in `others` are added unless an option explains the whole difference.
+    """
     reached = EXACT.add(period.opening, total_of(rows))
     excess = EXACT.subtract(reached, period.closing)
     summary = (
@@ -38,7 +44,8 @@ def explain_difference(layout: Layout, rows: list[Movement], period: Period, sta
         f"balance is {period.closing:f}. The difference is {excess.copy_abs():f}."
     )
     causes = [*explain_signs(layout, rows, period), *_balance_rows(layout, rows, period)]
-    texts = [summary, *(causes or islice(_single_rows(layout, rows, rounded(excess)), _SHOWN_ROWS))]
+    single = islice(_single_rows(layout, rows, rounded(excess)), _SHOWN_ROWS)
+    texts = [summary, *(causes or [*single, *others])]
     if rounded(reached) == rounded(period.closing.copy_negate()):
         texts.append("Only the sign differs. In `--closing-balance AMOUNT`, a debt is negative.")
     return " ".join(texts)
@@ -68,11 +75,8 @@ def explain_signs(layout: Layout, rows: list[Movement], period: Period | None) -
         for mark, is_out in product(marks, (True, False)):
             debits = [other for other in marks if (other == mark) == is_out]
             if debits and fits(money_out ^ {row for other in debits for row in marks[other]}):
-                values = shlex.quote(",".join(other or EMPTY_CELL for other in debits))
-                yield (
-                    f"The amounts fit if column {columns.names[at]!r} gives their direction. Pass "
-                    f"`--sign-column {columns.word(at)} --debit-values {values}`."
-                )
+                cause = f"The amounts fit if column {columns.names[at]!r} gives their direction"
+                yield f"{cause}. Pass {columns.sign_option(at, debits)}."
                 break
 
 
@@ -85,7 +89,7 @@ def _marks(layout: Layout, rows: list[Movement]) -> dict[int, dict[str, list[int
     for row, cells in layout.grid.body():
         for at in list(marks) if row in numbers else ():
             marks[at][sign_word(cells[at]) if at < len(cells) else ""].append(row)
-            if len(marks[at]) > _MAX_MARKS:
+            if len(marks[at]) > MAX_SIGN_WORDS:
                 del marks[at]
     # A mark repeats, or leaves other rows empty. Any column of a short file has few values.
     return {
@@ -108,8 +112,29 @@ def _balance_rows(layout: Layout, rows: list[Movement], period: Period) -> Itera
             return
 
 
-def _repeated_balances(rows: list[Movement], period: Period) -> set[int]:
-    """Return the rows with a balance or a total as their amount, if the other rows fit a period."""
+def apparent_balances(layout: Layout, rows: list[Movement], opening: Decimal) -> set[int]:
+    """Return the rows whose amounts follow from the other rows and from an opening balance.
+
+    A payment can equal the balance by chance. One such row must therefore be near an end of the
+    file, and must have an amount that no other row has.
+    """
+    outer, total = [*rows[:2], *rows[-2:]], total_of(rows)
+    ends = [row for row in rows[:1] + rows[-1:] if total == EXACT.multiply(row.amount, 2) != 0]
+    is_long = len(rows) > _MIN_SUMMED_ROWS
+    candidates = [{row.row for row in ends if is_long or row.row in layout.labeled}]
+    for start, ordered in product(dict.fromkeys([opening, Decimal(0)]), (rows, rows[::-1])):
+        found, closing = _follow_balance(ordered, Period(start, Decimal(0)))
+        amounts = (row.amount for row in outer if row.row in found)
+        is_unique = any(sum(row.amount == amount for row in rows) == 1 for amount in amounts)
+        if is_unique and (start or len(rows) - len(found) >= _MIN_SUMMED_ROWS):
+            # The closing balance can also precede the payments.
+            found |= {row.row for row in outer if EXACT.multiply(row.amount, 2) == closing}
+            candidates.append(found)
+    return max(candidates, key=len)
+
+
+def _follow_balance(rows: list[Movement], period: Period) -> tuple[set[int], Decimal]:
+    """Return the rows whose amount is a balance or a total, and the balance after the others."""
     balance, payments, found = period.opening, 0, set()
     for row in rows:
         is_total = payments > 1 and row.amount == EXACT.subtract(balance, period.opening)
@@ -119,6 +144,12 @@ def _repeated_balances(rows: list[Movement], period: Period) -> set[int]:
         else:
             balance = EXACT.add(balance, row.amount)
             payments += 1
+    return found, balance
+
+
+def _repeated_balances(rows: list[Movement], period: Period) -> set[int]:
+    """Return the rows with a balance or a total as their amount, if the other rows fit a period."""
+    found, balance = _follow_balance(rows, period)
     excess = EXACT.subtract(balance, period.closing)
     if not excess or (rows[0].row in found and balance == period.closing.copy_negate()):
         return found

@@ -48,6 +48,8 @@ class Layout(NamedTuple):
     """The reason for each row that is not a transaction."""
     summaries: list[Row]
     """The skipped rows that may state a balance."""
+    labeled: set[int]
+    """The rows that are read as transactions, although a cell is a label such as `Total`."""
     short_rows: list[int]
     sample: Sample
     inference: Inference = Inference({})
@@ -95,10 +97,18 @@ def _survey(grid: Grid, options: FileOptions) -> Layout:
     dates.check_conversion()
     if not evidence.rows:
         _check_not_misread(reasons, options)
-    sample = Sample(columns, money, evidence.rows)
-    selection = classifier.selection
     return Layout(
-        grid, options, columns, money, dates, selection, reasons, summaries, short_rows, sample
+        grid,
+        options,
+        columns,
+        money,
+        dates,
+        classifier.selection,
+        reasons,
+        summaries,
+        classifier.labeled - reasons.keys(),
+        short_rows,
+        Sample(columns, money, evidence.rows),
     )
 
 
@@ -120,6 +130,7 @@ class _RowClassifier:
         self, grid: Grid, options: FileOptions, columns: Columns, money: MoneyColumns
     ) -> None:
         self.selection = RowFilter(columns, options)
+        self.labeled: set[int] = set()
         self._grid = grid
         self._options = options
         self._columns = columns
@@ -150,10 +161,12 @@ class _RowClassifier:
             return _UNKNOWN_STATUS
         if self._grid.is_header(cells):
             return "a repeated header"
-        return self._summary_reason(cells) if self._columns.has_amount else None
+        return self._summary_reason(row, cells) if self._columns.has_amount else None
 
-    def _summary_reason(self, cells: list[str]) -> str | None:
+    def _summary_reason(self, row: int, cells: list[str]) -> str | None:
         columns, labels = self._columns, summary_labels(cells)
+        if labels:
+            self.labeled.add(row)
         day, is_dated = columns.value("date", cells), "date" in columns.roles
         lacks_date = is_dated and split_date(day) is None
         if not (labels or lacks_date) or resembles_header(cells):

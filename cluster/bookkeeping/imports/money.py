@@ -6,6 +6,7 @@ determined from all rows before any row is read.
 
 from collections.abc import Iterable
 from decimal import Decimal
+from typing import Final
 
 from bitnexus.cluster.bookkeeping.imports.amounts import (
     SHARED_SYMBOLS,
@@ -29,6 +30,9 @@ from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell, NumberCell
 from bitnexus.consensus.currencies import DECIMALS
 from bitnexus.node.protocol.amounts import EXACT, Amount
 
+MAX_SIGN_WORDS: Final = 6
+"""A column with more different values does not give the direction."""
+
 
 class MoneyColumns:
     """The amount, debit, credit, sign, fee, currency and balance columns of a table."""
@@ -47,6 +51,7 @@ class MoneyColumns:
         self._options = options
         self._roles = [role for role in AMOUNT_ROLES if role in columns.roles | columns.constants]
         self._marks: set[DecimalMark] = set()
+        self._sign_words: set[str] = set()
         self._signs: dict[str, set[str]] = {role: set() for role in AMOUNT_ROLES}
         self.debit_values = {sign_word(word) for word in (options.debit_values or "").split(",")}
         """The normalized values of `--debit-values`."""
@@ -63,6 +68,11 @@ class MoneyColumns:
         """Whether only a minus sign gives the direction, so `--unsigned` reverses all signs."""
         is_single = "amount" in self._columns.roles and "sign" not in self._columns.roles
         return is_single and self._signs["amount"].isdisjoint({"+", "CR", "DR"})
+
+    @property
+    def has_no_signs(self) -> bool:
+        """Whether neither a sign nor a column gives the direction of any amount."""
+        return self.has_plain_signs and "-" not in self._signs["amount"]
 
     def amount_cells(self, cells: list[str]) -> list[tuple[str, str]]:
         """Return the role and the cell of each non-empty amount column in a row."""
@@ -87,6 +97,8 @@ class MoneyColumns:
             self.has_only_integers &= written.digits.isdigit() and not symbol
             if role != "balance" and not written.is_zero:
                 self._signs[self._side(role, cells) or role].add(written.sign)
+                if "sign" in self._columns.roles and len(self._sign_words) <= MAX_SIGN_WORDS:
+                    self._sign_words.add(sign_word(self._columns.value("sign", cells)))
 
     def check_conventions(self) -> None:
         """Raise TableError if the surveyed rows leave the signs or the currency ambiguous."""
@@ -95,6 +107,16 @@ class MoneyColumns:
         if is_mixed and "currency" not in self._columns.roles:
             symbols = " and ".join(sorted(self.shared_symbols))
             raise TableError(f"the amounts mix the symbols {symbols}. Add a currency column.")
+        words, known = self._sign_words, DEBIT_WORDS | CREDIT_WORDS
+        # If both directions have a known word, `read` reports each row with another value.
+        is_unknown = bool(words - known) and not (words & DEBIT_WORDS and words & CREDIT_WORDS)
+        if is_unknown and not self._options.debit_values and len(words) <= MAX_SIGN_WORDS:
+            advice = self._columns.sign_choices(self._columns.roles["sign"], words)
+            raise QuestionError(
+                f"column {self._columns.name('sign')!r} has values that are neither debit nor "
+                f"credit. If it gives the direction, {advice}, and else pass `--sign-column none`.",
+                sign=NO_COLUMN,
+            )
         if self._options.unsigned is not None:
             return
         has_credits = "CR" in plain or plain & {"+", "-"} == {"+"}

@@ -16,7 +16,7 @@ import msgspec
 
 from bitnexus.cluster.bookkeeping.imports.amounts import SHARED_SYMBOLS, currency_code, split_amount
 from bitnexus.cluster.bookkeeping.imports.balances import Movement, total_of
-from bitnexus.cluster.bookkeeping.imports.checking import Balances, check_balances
+from bitnexus.cluster.bookkeeping.imports.checking import Balances, check_balances, find_balance
 from bitnexus.cluster.bookkeeping.imports.columns import Columns
 from bitnexus.cluster.bookkeeping.imports.currency_check import CurrencyCheck
 from bitnexus.cluster.bookkeeping.imports.doubts import find_doubts
@@ -28,7 +28,7 @@ from bitnexus.cluster.bookkeeping.imports.errors import (
     QuestionError,
     TableError,
 )
-from bitnexus.cluster.bookkeeping.imports.explanations import omitting
+from bitnexus.cluster.bookkeeping.imports.explanations import apparent_balances, omitting
 from bitnexus.cluster.bookkeeping.imports.grid import RowList, read_grid
 from bitnexus.cluster.bookkeeping.imports.header import (
     resembles_header,
@@ -52,12 +52,7 @@ IMPORT_COLUMNS: Final = ("date", "money in", "money out", "currency", "memo", "r
 BOOKING_COLUMNS: Final = (*IMPORT_COLUMNS, "book")
 """The same header if a person chose the counter-account of each row."""
 _SHOWN_CHARACTERS: Final = 60
-_MIN_SUMMED_ROWS: Final = 3
-"""The fewest rows that a total can sum. With fewer, a match is often chance, as in 10, 20, 30."""
-_NO_BALANCE: Final = (
-    "The file has no closing balance that could confirm its amounts. Pass the bank's balance after "
-    "the last row as `--closing-balance AMOUNT`, or `--balance none` if there is no such balance."
-)
+_ZERO: Final = Decimal(0)
 _ANSWERS: Final = (("date",), ("amount",), ("units",), ("sign", "debit_values", "unsigned", "fee"))
 """The groups of options that earlier versions did not ask for, and that change ids or amounts."""
 _OTHER_HEADER: Final = (
@@ -240,43 +235,56 @@ class Table:
         if self.balances.invalid_row and (self.options.moves_money or is_certain):
             yield Fault(*self.balances.invalid_row)
 
-    def questions(self, currency_of: Callable[[str], str | None] = lambda _: None) -> list[str]:
-        """Return what the balances do not settle. `currency_of` gives an account's currency.
+    def questions(
+        self,
+        currency_of: Callable[[str], str | None] = lambda _: None,
+        opening: Decimal = _ZERO,
+        *,
+        may_repeat: bool = False,
+    ) -> list[str]:
+        """Return what the balances do not settle.
 
+        `currency_of` gives an account's currency, and `opening` is its balance before the rows.
+        If a row `may_repeat` a recorded transfer, `--balance none` is not offered.
         A closing balance alone counts for an import, which compares it with the account.
         """
         balances, proof = self.balances, Proof.NONE
         texts = [balances.mismatch] if balances.mismatch else []
+        doubts = list(self.doubts(currency_of, opening))
         is_required = self.needs_balances and bool(self.movements)
         if balances.is_confirmed or (is_required and balances.has_closing):
-            is_given = self.options.closing_balance is not None
+            # A sum of zero fits both signs and every unit.
+            is_given = self.options.closing_balance is not None and total_of(self.movements)
             proof = Proof.CLOSING_BALANCE if is_given else Proof.BALANCES
         elif is_required and not (balances.mismatch or balances.invalid_row):
-            texts.append(_NO_BALANCE)
-        return texts + [
-            doubt.text for doubt in self.doubts(currency_of) if not doubt.yields_to(proof)
-        ]
+            is_needed = may_repeat or any(doubt.shows_balance for doubt in doubts)
+            texts.append(self._closing_question(opening, is_needed=is_needed))
+        return texts + [doubt.text for doubt in doubts if not doubt.yields_to(proof)]
 
-    def doubts(self, currency_of: Callable[[str], str | None]) -> Iterator[Doubt]:
+    def doubts(
+        self, currency_of: Callable[[str], str | None], opening: Decimal, /
+    ) -> Iterator[Doubt]:
         """Yield everything that could make the amounts or the dates wrong, after `read`."""
         if self._is_own_format:
             return
         yield from find_doubts(self.layout)
         yield from self._currencies.doubts(currency_of)
-        total, rows = total_of(self.movements), self.movements
-        balances, kept = self.balances, self.layout.grid.kept
+        options, balances, rows = self.options, self.balances, self.movements
         if balances.is_running and not (balances.has_opening or balances.periods[0].opening):
             oldest = rows[0] if (rows[0].day or "") < (rows[-1].day or "") else rows[-1]
-            if oldest.balance is None and oldest.row not in kept:
+            if oldest.balance is None and oldest.row not in self.layout.grid.kept:
                 advice = omitting(self.layout, rows, {oldest.row})
                 text = f"Row {oldest.row} has the opening balance as its amount, but no balance."
                 yield Doubt(f"{text} {advice}", Proof.NONE)
-        for end in (rows[0], rows[-1]) if len(rows) > _MIN_SUMMED_ROWS else ():
-            if total == EXACT.multiply(end.amount, 2) != 0 and end.row not in kept:
-                yield Doubt(
-                    f"Row {end.row} has the sum of the other rows. If it is a total or a balance, "
-                    f"pass its text as `--balance-rows TEXT`, and else `--keep-rows {end.row}`."
-                )
+        if not balances.is_confirmed:
+            yield from self._apparent_balances(opening)
+        is_unchecked = options.is_import and self.columns.is_statement and not self.needs_balances
+        if is_unchecked and (place := find_balance(self.layout, rows)):
+            yield Doubt(
+                f"The file has a balance in {place}, so omit --balance none. To use another "
+                "balance, add `--closing-balance AMOUNT`.",
+                Proof.NONE,
+            )
 
     def warnings(self) -> list[str]:
         """Return the findings that do not stop `submit --file`, which moves no money."""
@@ -302,6 +310,39 @@ class Table:
     def _is_own_format(self) -> bool:
         """Whether `reconcile --bank-only` wrote the table, which is only a part of a statement."""
         return tuple(self.layout.grid.header.cells) in {IMPORT_COLUMNS, BOOKING_COLUMNS}
+
+    def _closing_question(self, opening: Decimal, *, is_needed: bool) -> str:
+        text = (
+            "The file has no closing balance that could confirm its amounts. Pass the bank's "
+            "balance after the last row as `--closing-balance AMOUNT`."
+        )
+        # A closing balance on the opposite side, as in a T-account, appears to empty the account.
+        is_emptied = opening and not EXACT.add(opening, total_of(self.movements))
+        if is_needed or is_emptied or find_balance(self.layout, self.movements):
+            return text
+        advice = "`--balance none`"
+        if self.layout.money.has_plain_signs and not self.options.unsigned:
+            advice = (
+                "`--balance none --unsigned credit` if a positive amount is money in, or "
+                "`--balance none --unsigned debit` if it is money out"
+            )
+        return f"{text} If there is no such balance, pass {advice}."
+
+    def _apparent_balances(self, opening: Decimal) -> Iterator[Doubt]:
+        layout, options = self.layout, self.options
+        if self.balances.is_running:
+            opening = self.balances.periods[0].opening
+        found = apparent_balances(layout, self.movements, opening)
+        if not options.moves_money:  # No balance can confirm a plain record.
+            found |= layout.labeled.intersection(row.row for row in self.movements)
+        if found := {row for row in found if row not in layout.grid.kept}:
+            listed = ",".join(map(str, sorted(found)))
+            advice = f"If they are payments, pass `--keep-rows {listed}` instead."
+            if options.is_import and self.columns.is_statement:
+                advice = "Also pass `--closing-balance AMOUNT`, or only that if they are payments."
+            omission = omitting(layout, self.movements, found)
+            text = f"Some rows appear to be balances or totals. {omission} {advice}"
+            yield Doubt(text, shows_balance=True)
 
     def _titles(self) -> Iterator[Skipped | Fault]:
         grid = self.layout.grid
@@ -352,7 +393,7 @@ class Table:
         balance = balance and money.in_major_units(balance, currency)
         net = EXACT.subtract(value, record.fee)
         self.movements.append(Movement(record.row, record.day, record.user, net, currency, balance))
-        self._currencies.add(cells, record.user, currency)
+        self._currencies.add(cells, self.movements[-1])
 
     def _record(self, row: int, cells: list[str]) -> Record:
         columns, options, money = self.columns, self.options, self.layout.money

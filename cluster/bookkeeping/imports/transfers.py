@@ -418,6 +418,10 @@ class PostedEntries:
                 if entry is not None and other in entry.others:
                     yield transfer_id
 
+    def has_amount(self, amount: Decimal) -> bool:
+        """Return whether a remaining entry has an amount."""
+        return any(entry.amount == amount for entry in self._entries.values())
+
     def amounts_on(self, day: str | None) -> list[Decimal]:
         """Return the amounts of the remaining entries of a day."""
         return [one.amount for one in self._entries.values() if one.date == day]

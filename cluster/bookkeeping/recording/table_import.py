@@ -3,6 +3,7 @@
 import shlex
 import sys
 from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator
+from decimal import Decimal
 from functools import partial
 from itertools import islice
 from typing import BinaryIO, Literal, NoReturn, Protocol
@@ -113,7 +114,9 @@ class TableImport:
             f"Recorded columns cannot be erased. List the columns to record in `--metadata-columns "
             f"{names}`, and private columns in `--ignore-columns A,B`."
         )
-        return [text] if unlisted else []
+        doubts = self._table.doubts(lambda _: None, Decimal(0))
+        totals = [doubt.text for doubt in doubts if doubt.shows_balance]
+        return [*totals, text] if unlisted else totals
 
     def preview(self, error: CommandError | None) -> None:
         """Show what the import would record after `compare`, and raise the error of that step."""

@@ -55,6 +55,10 @@ from bitnexus.node.protocol.input.operations import open_operation
 from bitnexus.node.protocol.shapes import NewTransaction
 
 _SHOWN_ACCOUNTS: Final = 10
+_OPENING_ADVICE: Final = (
+    "open it if necessary, and record that balance with "
+    f"`bitnexus transfer FROM TO AMOUNT CURRENCY --memo {OPENING_MEMO!r} --date DATE`"
+)
 
 
 class TransferImportOptions(ImportOptions, Protocol):
@@ -102,6 +106,10 @@ class TransferImport(TableImport):
         self._ends = "", ""
         """The dates of the file's first and last row."""
         self._history: History | None = None
+        self._opening = Decimal(0)
+        """The account's balance, which a row may state instead of a payment."""
+        self._may_repeat = False
+        """Whether an entry has a row's accounts and amount, and a nearby date."""
         self._plan: Plan | None = None
         self._drift = Decimal(0)
         """What other clients added to the closing balance while the rows were recorded."""
@@ -156,9 +164,18 @@ class TransferImport(TableImport):
         )
         await self._choose_copy(ledger, matches)
         self.matches, self._is_compared = matches, True
+        await self._read_history(ledger, is_readable=self._statement_of in existing)
+        if self._history is not None and not (matches.similar or self._table.balances.has_closing):
+            opening = self._balance_before(self._history)
+            if not posted.has_amount(opening):  # Otherwise such a row may be a duplicate.
+                self._opening = opening
+            self._may_repeat = not posted.is_empty and any(
+                any(posted.in_transit(row.account, row.other, row.date, row.amount))
+                for row in self._rows()
+                if row.date and row.line not in matches.known
+            )
         if self.new_count > len(matches.similar | matches.conflicts):
             self.ask()
-        await self._read_history(ledger, is_readable=self._statement_of in existing)
         is_settled = self._settle_by_balance()
         if self._statement_of in existing and self._days and self.new_count and not is_settled:
             await self._check_duplicates(ledger, self._statement_of)
@@ -244,6 +261,8 @@ class TransferImport(TableImport):
             print_line(f"{self.summary}{f', {len(notes):,} declined' * bool(notes)}")
         for line in self._totals(0 if is_retried else len(notes)).lines():
             self._report.note(line)
+        if mismatch := self._table.balances.mismatch:  # `ask` stops a file with new rows.
+            self._refuse(mismatch.removesuffix("."))
         if self._drift:
             raise CommandError(
                 f"{self._report.file}: the rows were recorded, but the balance of "
@@ -375,7 +394,9 @@ class TransferImport(TableImport):
             )
 
     def _questions(self) -> list[str]:
-        questions = self._table.questions(self._accounts.currencies.get)
+        questions = self._table.questions(
+            self._accounts.currencies.get, self._opening, may_repeat=self._may_repeat
+        )
         if questions and self._statement_of in self._accounts.missing:
             questions += self._new_account_advice()
         return questions
@@ -435,7 +456,11 @@ class TransferImport(TableImport):
         """Check that every amount fits its accounts. Return the accounts that could be read."""
         names = {name for row in self._rows() for name in row.accounts}
         names |= {self._wanted.opening_from} if names and self._wanted.opening_from else set()
+        if self._statement_of and self._table.options.closing_balance:  # The file may have no row.
+            names.add(self._statement_of)
         await self._accounts.read(ledger, filter(rights.allows, names))
+        if self._accounts.missing and not self.staging.count:
+            self._refuse(f"the file has no rows, and the ledger lacks {self._statement_of}")
         if self._accounts.missing and not self._wanted.open_accounts:
             shown = ", ".join(map(self._with_first_row, self._accounts.missing[:_SHOWN_ACCOUNTS]))
             detail = f"the ledger lacks {counted(len(self._accounts.missing), 'account')}: {shown}"
@@ -461,9 +486,8 @@ class TransferImport(TableImport):
             raise CommandError(f"{detail}. Pass `--floor 0`.", ExitCode.NOT_ALLOWED)
         misfits = ((row.line, self._accounts.misfit(row)) for row in self._rows())
         faults = [Fault(line, detail) for line, detail in misfits if detail]
-        if faults or self._accounts.missing:
-            self.ask()
         if faults:
+            self.ask()
             self._report.refuse(faults, ExitCode.INPUT)
         for name in self._accounts.missing:  # validate each account before the first is opened
             default = self._accounts.currencies.get(self._statement_of or "", NO_CURRENCY)
@@ -488,10 +512,12 @@ class TransferImport(TableImport):
         balances = self._table.balances
         if not any(row.currency for row in self._table.movements):
             yield "The file has no currency, so pass the account's as `--currency =CODE`."
-        can_open = balances.is_confirmed or not self._table.needs_balances
+        can_open = balances.has_opening or not self._table.needs_balances
         opening = balances.periods[0].opening if balances.periods and can_open else None
         if opening and self._wanted.opening_from is None:
             yield "Pass `--opening-from ACCOUNT` to record the file's opening balance."
+        elif not (can_open or balances.mismatch or balances.invalid_row):
+            yield f"If the account had a balance before the first row, {_OPENING_ADVICE}."
 
     async def _keep_recorded_dates(self, ledger: LedgerClient) -> None:
         """If rows are recorded on another day, use that day for the period."""
@@ -564,6 +590,10 @@ class TransferImport(TableImport):
         rows = (row for row in self._rows() if known.get(row.line, DECLINED) == DECLINED)
         return EXACT.add(history.balance, exact_sum(row.amount for row in rows))
 
+    def _balance_before(self, history: History) -> Decimal:
+        """Return the account's balance on the last day without the file's rows."""
+        return EXACT.subtract(self._reached(history), total_of(self._table.movements))
+
     def _settle_by_balance(self) -> bool:
         """Decide the possible duplicates by the closing balance. Return whether that succeeds."""
         history, table, similar = self._history, self._table, self.matches.similar
@@ -611,6 +641,12 @@ class TransferImport(TableImport):
                 return  # Version 0.13 imported such a file without checking its balances.
             is_computed = is_unconfirmed and balances.periods
             self._refuse(self._difference(name, history) if is_computed else str(error))
+        is_empty = not (history.has_earlier or history.oldest or history.openings)
+        if source is not None and is_unconfirmed and is_empty and self.new_count:
+            self._refuse(
+                "--opening-from needs an opening balance in the file. If a row has that balance, "
+                "pass its text as `--balance-rows TEXT`, and otherwise omit --opening-from"
+            )
         self._plan, currency = plan, self._accounts.currencies[name]
         for row in self._plan.before:
             self._report.note(f"opening balance: {row.amount:f} {currency} from {row.other}")
@@ -619,19 +655,25 @@ class TransferImport(TableImport):
 
     def _difference(self, name: str, history: History) -> str:
         """Explain why the account does not reach the closing balance."""
-        table = self._table
-        opening = EXACT.subtract(self._reached(history), total_of(table.movements))
+        table, opening = self._table, self._balance_before(history)
         period = Period(opening, table.balances.periods[0].closing)
-        doubts = (doubt.text for doubt in table.doubts(self._accounts.currencies.get))
-        advice = (
-            "If the account has some rows already, omit them with `--skip-rows ROWS`. If it lacks "
-            "earlier periods, import them first, or record their balance with "
-            f"`bitnexus transfer --memo {OPENING_MEMO!r} --date DATE`"
-        )
-        text = explain_difference(table.layout, table.movements, period, f"balance of {name}")
+        others = [doubt.text for doubt in table.doubts(self._accounts.currencies.get, opening)]
         if table.options.closing_balance is None:
-            text += " To use another balance, pass `--balance none --closing-balance AMOUNT`."
-        return " ".join([text, *doubts, advice])
+            others.append("To use another balance, pass `--balance none --closing-balance AMOUNT`.")
+        if history.has_earlier or history.oldest:
+            others.append(
+                "If the account has some rows already, omit them with `--skip-rows ROWS`."
+            )
+            others.append("If it lacks earlier periods, import them first.")
+        if not history.has_earlier:
+            others.append(
+                "The file states no opening balance for --opening-from. If the account had a "
+                f"balance before the first row, {_OPENING_ADVICE}."
+            )
+        text = explain_difference(
+            table.layout, table.movements, period, f"balance of {name}", others
+        )
+        return text.removesuffix(".")
 
     def _refuse(self, detail: str) -> NoReturn:
         raise CommandError(f"{self._report.file}: {detail}; nothing was recorded", ExitCode.INPUT)

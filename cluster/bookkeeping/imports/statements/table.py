@@ -2,7 +2,7 @@
 
 import codecs
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from copy import copy
 from datetime import date, timedelta
 from decimal import Decimal
@@ -171,7 +171,7 @@ class StatementTable(Table):
         table.layout = self.layout._replace(grid=grid)
         return table
 
-    def doubts(self, currency_of: Callable[[str], str | None]) -> Iterator[Doubt]:  # noqa: ARG002 - an override
+    def doubts(self, *_: object) -> Iterator[Doubt]:
         """Yield the repeated entries of an OFX file, which no opening balance can confirm."""
         first_rows: dict[object, int] = {}
         for row, entry in enumerate(self._entries if self._format == "OFX" else (), 1):

@@ -20,7 +20,8 @@ def run(*arguments):
 def run_unchecked(*arguments):
     """Run a command, and repeat it with `--balance none` if the file has no closing balance."""
     result = run(*arguments)
-    return run(*arguments, "--balance", "none") if "`--balance none`" in result.stderr else result
+    is_offered = "no such balance, pass `--balance none" in result.stderr
+    return run(*arguments, "--balance", "none") if is_offered else result
 
 
 def with_all_columns(command, *arguments):

@@ -129,7 +129,7 @@ def test_mapping_with_row_numbers_only_undoes(bank, tmp_path):
 
 @pytest.mark.parametrize("text", [HEADER + ROWS, *(one.format(ROWS) for one in STATED.values())])
 def test_file_that_was_imported_without_a_check_is_known_and_can_be_undone(text, bank):
-    bank.load(text, "--balance none")  # the reading of version 0.13
+    bank.load(text, "--balance none --closing-balance -210.50")  # the reading of version 0.13
     assert "3 known rows" in bank.load(text, code=ExitCode.ALREADY_THERE).stderr
     assert "3 reversed" in bank.load(text, "--undo --yes").stdout
 
@@ -155,7 +155,8 @@ def test_payment_that_was_booked_as_a_charge_is_reported_and_corrected(bank):
     text = "Date,Text,Amount,Type\n2026-03-02,Paper,140.25,\n2026-03-15,Thank you,900.00,CR\n"
     right = "--sign-column Type --debit-values empty"
     assert f"`{right}`" in bank.refuse(text, "--unsigned debit --closing-balance 759.75")
-    bank.load(text, "--unsigned debit --balance none")  # the reading of version 0.8
+    assert f"`{right}`" in bank.refuse(text, "--unsigned debit --balance none")
+    bank.load(text, "--unsigned debit --balance none --sign-column none")  # as version 0.8 read it
     assert "row 3: " in bank.load(text, f"{right} --balance none", ExitCode.REFUSED).stderr
     bank.load(text, "--unsigned debit --undo --yes")
     bank.load(text, f"{right} --closing-balance 759.75")
@@ -166,3 +167,96 @@ def test_card_balance_in_credit_confirms_the_amounts(bank):
     text = "Date,Amount,Balance\n" + "".join(f"2026-03-15,{row}\n" for row in rows)
     bank.load(text, f"--unsigned debit --opening-from {bank.name}:other")
     assert Decimal("-4.50") == bank.balance
+
+
+WITH_BALANCES = {
+    "labels": STATED["rows"].format(ROWS + TAX),
+    "titles": STATED["titles"].format(ROWS + TAX),
+    "running": "Date,Amount,Rest\n2026-03-02,-8.00,992\n2026-03-03,-2.00,990\n2026-03-04,-5.00,985",
+    "daily label": f"{HEADER}{ROWS}2026-03-09,Saldo do dia,789.50,EUR\n{TAX}",
+    "unknown opening": f"{HEADER}2026-03-01,Algseis,1000.00,EUR\n{ROWS}",
+    "unknown closing": f"{HEADER}{ROWS}2026-03-31,Lõppseis,789.50,EUR",
+    "total": f"{HEADER}{ROWS}2026-03-31,Kokku,-210.50,EUR",
+    "short total": f"{HEADER}{TAX}2026-03-31,Total,-600.00,EUR",
+}
+
+
+@pytest.mark.parametrize("text", WITH_BALANCES.values(), ids=WITH_BALANCES)
+def test_balance_none_is_refused_if_the_file_has_a_balance(text, bank):
+    bank.deposit("1000.00")
+    assert "`--closing-balance AMOUNT`" in bank.refuse(text, "--balance none")
+
+
+@pytest.mark.parametrize("name", ["daily label", "unknown opening", "unknown closing", "total"])
+def test_balance_none_is_not_offered_if_the_file_has_a_balance(name, bank):
+    bank.deposit("1000.00")
+    assert "--balance none" not in bank.refuse(WITH_BALANCES[name])
+
+
+def test_export_without_balances_may_have_a_total_and_equal_sales(bank):
+    bank.deposit("9.99")
+    sales = "".join(f"2026-03-0{day},Sale {day},9.99,EUR\n" for day in range(1, 5))
+    options = "--balance none --unsigned credit --balance-rows Kokku"
+    bank.load(f"{HEADER}{sales}2026-03-31,Kokku,39.96,EUR", options)
+    assert Decimal("49.95") == bank.balance
+
+
+def test_new_account_without_its_opening_balance_gets_a_way_forward(bank):
+    error = bank.refuse(HEADER + ROWS, "--closing-balance 789.50")
+    assert "--memo 'Opening balance' --date DATE`" in error
+    accounts = f"{bank.name}:other {bank.name}"
+    bank.command(f"transfer {accounts} 1000.00 EUR --memo 'Opening balance' --date 2026-03-02")
+    bank.load(HEADER + ROWS, "--closing-balance 789.50")
+
+
+@pytest.mark.parametrize("last", ["Total,7.00", "Kokku,-210.50"])
+def test_submit_does_not_record_a_total(last, bank):
+    bank.file.write_text(f"{HEADER}{ROWS}2026-03-31,{last},EUR")
+    line = f"submit --file {bank.file} --user ={bank.name} --kind =sale"
+    option = f"--balance-rows {last.partition(',')[0]}"
+    assert f"`{option}`" in bank.command(line, ExitCode.INPUT).stderr
+    assert "3 recorded" in bank.command(f"{line} {option}").stdout
+
+
+CANCELLING = {
+    "--unsigned debit": "Amount\n45.10\n12.00\n4.00\n-61.10",
+    "--units minor": "Amount\n199900\n-1250\n-4599\n-194051",
+    "--where Ccy= --where Ccy=EUR": "Amount,Ccy\n-8.90,USD\n8.90,USD\n-0.50,EUR",
+    "--where IBAN=B": "Amount,IBAN\n-8.90,A\n8.90,A\n-0.50,B",
+}
+
+
+@pytest.mark.parametrize(("option", "text"), CANCELLING.items(), ids=CANCELLING)
+def test_rows_that_add_up_to_zero_settle_no_question(option, text, bank):
+    closing = "-0.50" if "--where" in option else "0"
+    options = f"--date none --currency =EUR --closing-balance {closing}"
+    assert f"`{option}`" in bank.refuse(text, options)
+
+
+def test_balances_are_checked_even_if_no_row_is_new(bank):
+    text, opening = STATED["rows"].format(ROWS + TAX), f"--opening-from {bank.name}:other"
+    bank.load(text, opening)
+    assert "The difference is 610.00" in bank.refuse(text.replace("189.50", "799.50"), "--rest")
+    assert "The difference is 610.00" in bank.refuse(HEADER, "--closing-balance 799.50")
+    bank.load(HEADER, "--closing-balance 189.50")
+
+
+def test_two_balances_that_add_up_are_the_opening_and_the_closing_balance(bank):
+    text = f"Balance as of 2026-02-28,1000.00\n{HEADER}{ROWS}Balance as of 2026-03-31,,789.50,"
+    bank.load(text, f"--opening-from {bank.name}:other")
+    assert Decimal("789.50") == bank.balance
+
+
+def test_opening_from_is_not_ignored_in_the_first_import(bank):
+    text = f"{HEADER}2026-03-01,Algseis,1000.00,EUR\n{ROWS}"
+    options = f"--closing-balance 789.50 --opening-from {bank.name}:other"
+    assert "`--balance-rows TEXT`" in bank.refuse(text, options)
+    assert "opening balance: 1000.00" in bank.load(text, f"{options} --balance-rows Algseis").stdout
+
+
+def test_notes_of_a_list_become_the_memo_only_on_request(bank):
+    row = f"{bank.name}:other,{bank.name},5.00,EUR,2026-03-31,final warning"
+    bank.file.write_text(f"from,to,amount,currency,date,Notes\n{row}")
+    assert "`--memo Notes`" in bank.command(f"import {bank.file}", ExitCode.INPUT).stderr
+    result = bank.command(f"import {bank.file} --ignore-columns Notes --json")
+    assert "final warning" not in result.stdout

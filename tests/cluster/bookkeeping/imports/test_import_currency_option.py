@@ -139,7 +139,9 @@ def test_undo_of_a_partial_second_import_keeps_the_first(rent, first, second, bo
     books.load(first)
     with monkeypatch.context() as patch:
         patch.setattr("bitnexus.cluster.bookkeeping.imports.tables.Table.restated", lambda *_: None)
-        books.load(f"{second} --similar record", 0 if "€" in rent else ExitCode.DECLINED)
+        books.load(
+            f"{second} --similar record --keep-rows 2", 0 if "€" in rent else ExitCode.DECLINED
+        )
     assert -10 == books.balance
     for _ in range(2):
         books.load(f"{second} --undo --yes")

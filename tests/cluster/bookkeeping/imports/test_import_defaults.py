@@ -51,7 +51,7 @@ def test_ignored_columns_are_not_recorded_and_keep_the_rows_known(served, comman
     assert "fraud" not in str(transfer)
     command(f"import {file}", ExitCode.ALREADY_THERE)
     assert "1 reversed" in command(f"import {file} --undo --yes").stdout
-    command(f"import {file} --metadata-columns IBAN,Order")  # records the columns, as 0.12.0 did
+    command(f"import {file} --metadata-columns IBAN,Order --memo Note")  # as 0.12.0 recorded it
     command(line, ExitCode.ALREADY_THERE)
     assert "1 reversed" in command(f"{line} --undo --yes").stdout
 

@@ -42,7 +42,7 @@ def amounts(result):
 
 
 UNDERSTOOD = {
-    "categories": (table("Amount,Type", "-8,Rent", "10,Sale", "5,Sale"), "-8 10 5"),
+    "categories": (table("Amount,Type", "-8,Rent", "10,Sale", "-5,Rent"), "-8 10 -5"),
     "credits with a balance": (table("Amount,Balance", "8,9", "10,19"), "8 10"),
     "explicit plus": (table("Amount", "+8", "+10"), "8 10"),
     "credit column": (table("Debit,Credit", ",8", ",10"), "8 10"),
@@ -54,7 +54,6 @@ UNDERSTOOD = {
     "address": (table("Amount,State,Info", "-8,CA,first", "-1,NY,second"), "-8 -1"),
     "region": (table("Amount,Region", "-8,OK", "-1,TX"), "-8 -1"),
     "labels that agree": (table("Amount,Flow", "-8,Money out", "1,Money in"), "-8 1"),
-    "daily balance": (table("Amount,Text", "-8,Pix", "92,Saldo do dia", "-1,Luz"), "-8 -1"),
     "balance in the date column": (table("Amount", "-8") + "Solde au 15/03/2026,92\n", "-8"),
     "no fees": (table("Amount,Fee", "-8,0.00", "-1,"), "-8 -1"),
     "codes": (table("Amount,MCC,No", "-8.50,5411,1", "-1.00,5812,2"), "-8.50 -1.00"),

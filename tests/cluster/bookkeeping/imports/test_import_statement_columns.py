@@ -158,9 +158,10 @@ def test_statement_after_a_list_asks_about_payments_of_the_same_price(books, sim
     books.run("\n".join(["date,from,to,amount,memo", stall, *past]), "--floor none")
     new = [f"2026-04-0{day},Customer {day},9.99" for day in (1, 2, 3)]
     rows = ["Date,Description,Amount", *new, "2026-04-09,Refund,-3.50", "2026-04-10,Gift,-1.25"]
-    stopped = books.run("\n".join(rows), f"{OWN} {similar}", ExitCode.ALREADY_THERE)
+    options = f"{OWN} --unsigned credit {similar}"
+    stopped = books.run("\n".join(rows), options, ExitCode.ALREADY_THERE)
     assert "`--new-rows 2,3,4`" in stopped.stderr
-    books.run("\n".join(rows), f"{OWN} {similar} --new-rows 2,3,4")
+    books.run("\n".join(rows), f"{options} --new-rows 2,3,4")
     assert Decimal("55.19") == books.balance()
 
 

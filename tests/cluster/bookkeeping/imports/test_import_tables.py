@@ -213,7 +213,7 @@ def test_error_suggests_the_option_that_settles_it(text, answers, expected, dry_
         ),
         ("Amount,Currency\n€5,USD\n", "row 2: the row has several currencies: EUR and USD"),
         ("Text,Amount\na,$5\nb,5 kr\n", "the amounts mix the symbols $ and KR"),
-        ("Amount,D/C\n5,D\n6,X\n", "row 3: D/C: 'X' is neither debit nor credit"),
+        ("Amount,D/C\n5,D\n6,X\n7,C\n", "row 3: D/C: 'X' is neither debit nor credit"),
         ("2026-03-01,a,1.00\nDate,Text,Amount\n2026-03-02,b,2.00\n", "row 1: this may be a"),
         ("Text,Amount\n" + "x" * 200_000 + ",1\n", "row 2 is longer than the limit of 131,072"),
         ("Text,Amount\n" + "x," * 1_001 + "\n", "row 2 has more than the limit of 1,000 columns"),

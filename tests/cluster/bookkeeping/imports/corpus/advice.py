@@ -9,6 +9,7 @@ import sys
 from collections import Counter
 from decimal import Decimal
 from functools import cache
+from itertools import chain
 from typing import NamedTuple
 
 import typer.testing
@@ -19,6 +20,8 @@ from tests.cluster.bookkeeping.imports.corpus.runner import ASKED, RIGHT, run_ca
 _MAX_ERRORS = 3
 _PLACEHOLDER = re.compile(r"\b(COLUMN|ROWS|TEXT|NAME|A,B|N)\b")
 _NO_BALANCE = ["--balance", "none"]
+_REPEATED = ("--where", "--balance-rows")
+_FACTS = {"--currency =EUR", "--opening-from equity", "--account bank", "--counter-account shop"}
 
 
 class Result(NamedTuple):
@@ -27,7 +30,11 @@ class Result(NamedTuple):
     errors: int | None
     """The fewest errors before the books are right, or None if no offered option leads there."""
     wrong: list
-    """The added options with which a command exits with 0 and the books are wrong."""
+    """The added options with which a command exits with 0 and the books are wrong.
+
+    Nothing can refute a false answer after `--balance none`, so such a command counts only if its
+    answers also occur in a command that gives the right books.
+    """
     output: str
 
 
@@ -39,7 +46,7 @@ def follow_advice(case, *, gives_balance=False):
     earlier = [_prepared(step) for step in earlier]
     is_statement = "--account" in last.options
     pending = [["--closing-balance", closing] if gives_balance and is_statement else []]
-    wrong, outputs = [], []
+    wrong, outputs, true_options = [], [], [{"--balance none"}]
     for errors in range(_MAX_ERRORS + 1):
         following = []
         is_right = False
@@ -52,12 +59,29 @@ def follow_advice(case, *, gives_balance=False):
                 following += _answers(output, added, closing)
             elif outcome != RIGHT:
                 wrong.append(added)
-            is_right |= outcome == RIGHT
+            else:
+                is_right = True
+                true_options.append(_options(added) | {"--balance none"})
+        counted = [words for words in wrong if _is_fair(words, true_options)]
         # A file with only foreign rows is right if it is refused, also with the offered options.
-        if is_right or (errors == 1 and not wrong and len(case.totals) == 1 < len(case.steps)):
-            return Result(errors, wrong, "\n".join(outputs))
+        if is_right or (errors == 1 and not counted and len(case.totals) == 1 < len(case.steps)):
+            return Result(errors, counted, "\n".join(outputs))
         pending = list({frozenset(words): words for words in following}.values())
-    return Result(None, wrong, "\n".join(outputs))
+    return Result(None, counted, "\n".join(outputs))
+
+
+def _is_fair(words, true_options):
+    """Return whether a command has a balance check, or gives only true answers."""
+    options = _options(words)
+    is_checked = "--closing-balance" in words or "--balance none" not in options
+    return is_checked or any(options <= true for true in true_options)
+
+
+def _options(words):
+    """Return each effective option with its value, except for the facts that the user supplies."""
+    given = [f"--{text}" for text in f" {' '.join(words)}".split(" --")[1:]]
+    last = {text if text.startswith(_REPEATED) else text.split()[0]: text for text in given}
+    return set(last.values()) - _FACTS
 
 
 def _prepared(step):
@@ -82,13 +106,21 @@ def _answers(output, added, closing):
     if "--account" in added or "the amount is negative" not in output:
         del known["--account NAME"]
     facts = [word for offer in offers for word in known.get(offer, ())]
+    unchecked = [offer for offer in offers if offer.startswith("--balance none")]
     choices = [
         shlex.split(offer)
         for offer in offers
-        if offer not in known and not _PLACEHOLDER.search(offer)
-        if (" " in offer or offer == "--keep-ids") and offer != shlex.join(_NO_BALANCE)
+        if offer not in [*known, *unchecked] and not _PLACEHOLDER.search(offer)
+        if " " in offer or offer == "--keep-ids"
     ]
-    attempts = ([*added, *facts, *choice] for choice in [[], *choices])
+    # The user answers all questions about balance rows at once.
+    choices.append([word for words in choices if words[0] == "--balance-rows" for word in words])
+    others = (known.get(offer, ()) for offer in offers if "--closing-balance" not in offer)
+    other_facts = list(chain.from_iterable(others))
+    answers = [facts]
+    if "--closing-balance" not in added:
+        answers += [[*offer.split(), *other_facts] for offer in unchecked if offer not in known]
+    attempts = ([*added, *answer, *choice] for answer in answers for choice in [[], *choices])
     return [words for words in attempts if not set(words) <= set(added)]
 
 
