@@ -141,7 +141,8 @@ class TransferReader:
             return None
         transfers: Encoded = []
         index, budget = self._decisions.applied_index(), search_budget()
-        start = after = after or (place_of(original) if with_declines else Place(0, 0))
+        start = after or (place_of(original) if with_declines else Place(0, 0))
+        last_read = last_returned = start
         if with_declines:
             listed = self._all_follow_ups.listed(transfer_id, start, index)
         else:
@@ -149,17 +150,20 @@ class TransferReader:
             listed = self._decisions.listed(subject, start, Place(index + 1, 0), limit + 1)
         async with aclosing(in_sets(self._decisions, listed, limit + 1, budget)) as rows:
             async for place, recorded, related in rows:
-                if len(transfers) == limit or (after != start and budget.is_spent):
-                    return transfers, after
+                if last_read != start and budget.is_spent:
+                    return transfers, last_read
                 terms = recorded.decision.operation.terms
                 if recorded.decision.reason is None or (
                     isinstance(terms, FollowUp)
                     and terms.original == transfer_id
                     and await self.is_shown(recorded, scope, related)
                 ):
+                    if len(transfers) == limit:  # the cursor must not disclose a hidden decline
+                        return transfers, last_returned
                     view = await _current(recorded, related, index, scope)
                     transfers.append(budget.encode(view))
-                after = place
+                    last_returned = place
+                last_read = place
         return transfers, None
 
     async def group(self, member_id: bytes, scope: Scope) -> Group | None:

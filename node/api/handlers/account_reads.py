@@ -383,7 +383,7 @@ async def read_follow_ups(api: ApiContext, request: ApiRequest) -> Reply:
     after = read_cursor(query.text("after"), identifier.hex())
     index = await pass_barrier(api, request)
     with_declines = query.choice("outcome") == "any"
-    async with _slot(api, request, by_date=with_declines):
+    async with _follow_up_slot(api, request, with_declines=with_declines):
         found = await api.node.books.transfers.follow_ups(
             identifier,
             after=after,
@@ -432,7 +432,7 @@ async def read_transfers(api: ApiContext, request: ApiRequest) -> Reply:
     check_text("query.reference", query.text("reference") or "", MAX_REFERENCE_BYTES)
     readings, key = _read_search_cursor(request)
     index, is_all = await pass_barrier(api, request), query.choice("follow_ups") == "all"
-    async with _slot(api, request, by_date=is_all):
+    async with _follow_up_slot(api, request, with_declines=is_all):
         while True:
             transfers, key = await api.node.books.transfers.by_reference(
                 readings[0],
@@ -663,6 +663,13 @@ def _slot(
     api: ApiContext, request: ApiRequest, *, by_date: bool
 ) -> AbstractAsyncContextManager[None]:
     return slot(api.scans if by_date else api.pages, request, request.query.integer("timeout_ms"))
+
+
+def _follow_up_slot(
+    api: ApiContext, request: ApiRequest, *, with_declines: bool
+) -> AbstractAsyncContextManager[None]:
+    slots = api.declines if with_declines else api.pages
+    return slot(slots, request, request.query.integer("timeout_ms"))
 
 
 def match_cursor(request: ApiRequest, form: re.Pattern[str]) -> re.Match[str] | None:

@@ -49,6 +49,8 @@ class ApiContext:
     """Limits the concurrent reads of single items, because each can hold a megabyte."""
     scans: FairSemaphore = field(default_factory=lambda: FairSemaphore(2))
     """Limits how many reads by booking date run concurrently, because each can take long."""
+    declines: FairSemaphore = field(default_factory=lambda: FairSemaphore(2))
+    """Limits the reads of declined follow-ups, which scan the chain while the date index lags."""
     barriers: FairSemaphore = field(default_factory=lambda: FairSemaphore(64))
     """Limits how many large reads wait for the leader, because they would all resume at once."""
     tree: AccountTree = field(default_factory=AccountTree)
