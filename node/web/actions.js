@@ -13,7 +13,7 @@
 import { useLayoutEffect, useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { InputError } from "./amount_input.js";
-import { Problem, fetchJson, isTransient } from "./api.js";
+import { fetchJson, isTransient } from "./api.js";
 import { ErrorNote, Note, useAction } from "./components.js";
 import { useQuery } from "./query.js";
 import { Decline } from "./declines.js";
@@ -25,6 +25,9 @@ import { transferAddress } from "./transfers.js";
 const TIMEOUT_MS = 20_000;
 const PAUSE_MS = 200;
 const CHECKED_SIGNERS = 20;
+
+/** The user can still send the operation. A new action would have another id, so it could be recorded in addition. */
+class BasisChanged extends Error {}
 
 const versionOf = (data, fields) => JSON.stringify(fields.map((name) => data[name]));
 const hasChanged = async ({ path, fields, version }) => versionOf(await fetchJson(path), fields) !== version;
@@ -61,9 +64,9 @@ export const Confirmation = ({ action, access, onConfirm, onClose }) => html`
 function useSender(key, onRecorded) {
   const [last, setLast] = useState({});
   const stored = () => JSON.parse(sessionStorage.getItem(key));
-  const [send, isBusy] = useAction(async (pending, isFirst) => {
+  const [send, isBusy] = useAction(async (pending, { isFirst = false, isChecked = false }) => {
     try {
-      if (!isFirst) await checkResend(pending);
+      if (isChecked) await checkResend(pending);
       const result = await decide(pending.operation, false);
       sessionStorage.removeItem(key);
       setLast({ result, summary: pending.summary });
@@ -78,25 +81,25 @@ function useSender(key, onRecorded) {
     if (stored()) return;
     const [[kind, body]] = Object.entries(operation);
     sessionStorage.setItem(key, JSON.stringify({ operation: { [kind]: { ...body, id: newId() } }, summary, basis }));
-    send(stored(), true);
+    send(stored(), { isFirst: true });
   };
-  return { ...last, pending: stored(), isBusy, confirm, resend: () => send(stored(), false), discard: () => sessionStorage.removeItem(key), reset: () => setLast({}) };
+  return { ...last, pending: stored(), isBusy, confirm, resend: (options) => send(stored(), options), discard: () => sessionStorage.removeItem(key), reset: () => setLast({}) };
 }
 
-/** Throw Problem if the basis of a pending operation has changed, unless the ledger already has that operation. */
+/** Throw BasisChanged if the basis of a pending operation has changed, unless the ledger already has that operation. */
 async function checkResend({ operation, basis }) {
   if (!basis || !(await hasChanged(basis))) return;
   const [{ id }] = Object.values(operation);
   const isDeclined = (problem) => (problem.status === 409 ? {} : Promise.reject(problem));
   const { status } = await fetchJson(`api/v1/ledger/receipts/${id}`).catch(isDeclined);
-  if (status === "unknown") throw new Problem(409, `The request has not been recorded so far. It was not sent again, because the ${basis.noun} has changed`);
+  if (status === "unknown") throw new BasisChanged(`The request was not sent again, because the ${basis.noun} has changed. The earlier attempt can still be recorded`);
 }
 
 /** Return the result of one operation, which may be a decline. Throws Problem. */
 async function decide(operation, isDryRun) {
   const body = JSON.stringify({ operations: [operation], dry_run: isDryRun });
   const { results: [result] } = await fetchJson("api/v1/ledger/operations", { body, timeoutMs: TIMEOUT_MS });
-  return result;
+  return { postings: [], ...result }; // the node omits an empty list
 }
 
 function Dialog({ title, isBusy, onClose, children }) {
@@ -121,17 +124,18 @@ function ActionForm({ action, isWithdrawn, reload, access, sender, close }) {
       ${options.map(([value, text]) => html`<option value=${value}>${text}</option>`)}</select></label>`;
   const { plan, hint } = planOf(action, values);
   const preview = usePreview(isOutdated ? null : plan, basis?.version, access);
-  const { result, locked } = (!preview.isLoading && preview.data) || {};
-  const currentEdits = useRef(edits);
-  currentEdits.current = edits;
+  const { result, locked } = (!preview.isLoading && !preview.problem && preview.data) || {};
+  const shown = JSON.stringify([isOutdated, basis?.version, plan?.operation]);
+  const latestShown = useRef(shown);
+  latestShown.current = shown;
   const [confirm, isChecking, checkProblem] = useAction(async (dialog) => {
     if (basis && await hasChanged(basis)) {
       setReviewedVersion(null);
       reload();
       return;
     }
-    // The user can cancel, leave or edit the form while a slow node responds.
-    if (dialog.open && dialog.isConnected && currentEdits.current === edits) sender.confirm(plan, basis);
+    // The user can cancel, leave or edit the form while a slow node responds, and a poll can report a change.
+    if (dialog.open && dialog.isConnected && latestShown.current === shown) sender.confirm(plan, basis);
   });
   const isReady = Boolean(plan && result && !result.reason && !locked && !isOutdated && !isChecking);
   const problem = checkProblem ?? sender.problem;
@@ -194,8 +198,9 @@ function Outcome({ sender: { pending, result, summary, problem, isBusy, resend, 
     <${Note} tone="warn" role="alert"><p><b><bdi>${pending.summary}</bdi></b></p>
       <p>The request may have been recorded. It is safe to send it again, because it cannot be recorded twice.</p><//>
     ${problem && html`<${ErrorNote} problem=${problem} />`}
-    <p class="take-away"><button type="button" class="main" ref=${main} onClick=${resend}>Send again</button>
+    <p class="take-away"><button type="button" class="main" ref=${main} onClick=${() => resend({ isChecked: true })}>Send again</button>
       <button type="button" onClick=${close}>Close</button>
+      ${problem instanceof BasisChanged && html`<button type="button" class="link" onClick=${() => resend({ isChecked: false })}>Send it despite the change</button>`}
       ${problem && !isTransient(problem) && html`<button type="button" class="link" onClick=${dismiss}>I have checked the history. Discard it</button>`}</p>`;
   return html`
     ${result && html`<${Note} tone=${result.reason ? "bad" : "good"} role="alert">

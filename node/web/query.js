@@ -12,6 +12,7 @@ const IDLE_FACTOR = 10;
  *
  * The query is repeated in the background after `version` changes, after a transient error, and after a local read.
  * If a repetition fails, `data` stays alongside the `problem`, so that the view keeps its dialogs and their input.
+ * The data is dropped if the node reports that it is forbidden or does not exist.
  */
 export function useLiveQuery(name, version, load) {
   const [state, setState] = useState({ name });
@@ -21,7 +22,8 @@ export function useLiveQuery(name, version, load) {
   const timed = useRepeat(version !== loadedVersion.current || isTransient(state.problem) || (state.data?.isStale && !mayBeStale()), retry);
   useEffect(() => {
     let isCurrent = true;
-    const settle = (next) => isCurrent && setState((last) => ({ name, data: last.name === name ? last.data : undefined, ...next }));
+    const keepsData = (last, problem) => last.name === name && ![403, 404].includes(problem?.status);
+    const settle = (next) => isCurrent && setState((last) => ({ name, data: keepsData(last, next.problem) ? last.data : undefined, ...next }));
     loadedVersion.current = version;
     timed(load).then((data) => settle({ data }), (problem) => settle({ problem }));
     return () => {

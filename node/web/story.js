@@ -2,23 +2,33 @@
 
 import { html } from "./html.js";
 import { useVisitState } from "./router.js";
-import { AccountLink, Author, Day, QueryResult } from "./components.js";
+import { AccountLink, Author, Day, ErrorNote, QueryResult } from "./components.js";
 import { useLiveQuery } from "./query.js";
 import { Changes } from "./controls.js";
 import { declineText } from "./declines.js";
 import { fetchFresh, transferPath } from "./history.js";
 import { negated, padded, refundedOf, totalsOf } from "./remainders.js";
+import { mayReadAll } from "./rights.js";
 import { Status, Totals, TransferAmount, TransferTable, kindText, transferAddress } from "./transfers.js";
 import { count, number } from "./format.js";
 
 const STEPS = 100;
 const SHOWN_GROUPS = 5;
 
-/** Query the `steps` of the order that `transfer` belongs to, oldest first. `isWhole` is false until `extend` has loaded all of them. */
+const inChainOrder = (one, two) => one.index - two.index || one.position - two.position;
+
+/**
+ * Query the `steps` of the order that `transfer` belongs to, oldest first. `isWhole` is false until `extend` has loaded all of them.
+ *
+ * The `declines` are a separate query, because they can need a scan of the chain, and the totals and actions must not wait for it.
+ */
 export function useStory(transfer, version) {
   const [limit, setLimit] = useVisitState("steps", STEPS);
   const name = `story ${transfer.id} ${limit} ${transfer.expires_at} ${JSON.stringify(transfer.remaining)}`;
-  return { ...useLiveQuery(name, version, () => readStory(transfer, limit)), extend: () => setLimit(limit + STEPS) };
+  const story = useLiveQuery(name, version, () => readStory(transfer, limit));
+  const originals = story.data?.steps.filter(({ kind, reason }) => !reason && ["transfer", "hold", "capture"].includes(kind)) ?? [];
+  const declines = useLiveQuery(`declines ${originals.map(({ id }) => id)} ${limit}`, version, () => readDeclines(originals, limit));
+  return { ...story, declines, extend: () => setLimit(limit + STEPS) };
 }
 
 async function readStory(transfer, limit) {
@@ -32,17 +42,32 @@ async function readStory(transfer, limit) {
   let isWhole = !root.original;
   // The loop also visits the steps that it appends, and so finds the refunds of each capture.
   for (const step of steps) {
-    let after = step === root || (step.kind === "capture" && !step.reason) ? "" : null;
-    while (after !== null && steps.length < limit) {
-      const page = await fetchFresh(`${transferPath(step.id)}/follow-ups`, { outcome: "any", after, limit: Math.min(STEPS, limit - steps.length) });
-      steps.push(...page.transfers);
-      after = page.next;
-    }
-    isWhole &&= after === null;
+    const hasFollowUps = (step.kind === "hold" && !step.reason) || refundedOf(step).length > 0;
+    if (hasFollowUps && !(await appendFollowUps(steps, step, limit))) isWhole = false;
   }
   if (!steps.some(({ id }) => id === transfer.id)) steps.push(transfer);
-  steps.sort((one, two) => one.index - two.index || one.position - two.position);
+  steps.sort(inChainOrder);
   return { steps, isWhole, hasMore: !isWhole && steps.length >= limit, groups: await readGroups([transfer, ...steps]) };
+}
+
+async function readDeclines(originals, limit) {
+  const followUps = [];
+  let hasMore = false;
+  for (const original of originals) {
+    if (!(await appendFollowUps(followUps, original, limit, "any"))) hasMore = true;
+  }
+  return { steps: followUps.filter(({ reason }) => reason), hasMore };
+}
+
+/** Append the follow-ups of `original` until there are `limit` steps. Return true if none remains. */
+async function appendFollowUps(steps, original, limit, outcome) {
+  let after = "";
+  while (after !== null && steps.length < limit) {
+    const page = await fetchFresh(`${transferPath(original.id)}/follow-ups`, { outcome, after, limit: Math.min(STEPS, limit - steps.length) });
+    steps.push(...page.transfers);
+    after = page.next;
+  }
+  return after === null;
 }
 
 function readGroups(transfers) {
@@ -50,12 +75,24 @@ function readGroups(transfers) {
   return Promise.all([...members.values()].slice(0, SHOWN_GROUPS).map((id) => fetchFresh(`api/v1/ledger/groups/${id}`)));
 }
 
-export const Story = ({ story, transfer, access }) => (story.data || story.problem) && html`<${QueryResult} of=${story}>${({ steps, isWhole, hasMore, groups }) => html`
-  ${steps.length > 1 && html`<section aria-label="History"><div class="heading"><h2>History</h2></div>
-    <div class="panel">${isWhole && html`<${Figures} steps=${steps} />`}
-      <ol class="story">${steps.map((step) => html`<${Step} key=${step.id} step=${step} first=${steps[0]} isCurrent=${step.id === transfer.id} />`)}</ol>
-      ${hasMore && html`<p class="rest"><button type="button" class="link" onClick=${story.extend}>Show more steps</button></p>`}</div></section>`}
+export const Story = ({ story, transfer, access }) => (story.data || story.problem) && html`<${QueryResult} of=${story}>${({ groups }) => html`
+  <${History} story=${story} transfer=${transfer} />
+  <${DeclinesStatus} of=${story.declines} />
   ${groups.map((group) => html`<${Group} key=${group.members[0].id} group=${group} access=${access} />`)}`}<//>`;
+
+function History({ story: { data, declines, extend }, transfer }) {
+  const declined = declines.data?.steps.filter(({ id }) => id !== transfer.id) ?? [];
+  const steps = [...data.steps, ...declined].sort(inChainOrder);
+  return steps.length > 1 && html`<section aria-label="History"><div class="heading"><h2>History</h2></div>
+    <div class="panel">${data.isWhole && html`<${Figures} steps=${data.steps} />`}
+      <ol class="story">${steps.map((step) => html`<${Step} key=${step.id} step=${step} first=${steps[0]} isCurrent=${step.id === transfer.id} />`)}</ol>
+      ${(data.hasMore || declines.data?.hasMore) && html`<p class="rest"><button type="button" class="link" onClick=${extend}>Show more steps</button></p>`}</div></section>`;
+}
+
+function DeclinesStatus({ of: { problem, isLoading, retry } }) {
+  if (isLoading) return html`<p class="loading" role="status">Loading declined attempts…</p>`;
+  return problem && html`<${ErrorNote} problem=${{ message: `Declined attempts could not be loaded: ${problem.message}` }} retry=${retry} />`;
+}
 
 function Figures({ steps }) {
   const [root] = steps;
@@ -83,7 +120,7 @@ const Step = ({ step, first, isCurrent }) => html`
 
 function Group({ group: { members, size }, access }) {
   const { transfer: { index, position: placed, group } } = members.find(({ transfer }) => transfer);
-  const changes = (kind, position, account) => kind !== "open" && html`<${Changes} account=${account} index=${index} position=${placed - group.position + position} access=${access} />`;
+  const changes = (kind, position, account) => (kind === "update" || (kind === "lock_period" && mayReadAll(access))) && html`<${Changes} account=${account} index=${index} position=${placed - group.position + position} access=${access} />`;
   const otherRow = ({ id, kind, position, account, reason, author }) => html`<tr key=${id}><td class="date"></td>
     <td class="what">${kindText(kind)}<${Author} of=${author} />${!reason && changes(kind, position, account)}</td>
     <td class="party" colspan="2">${account && html`<${AccountLink} account=${account} />`}</td>

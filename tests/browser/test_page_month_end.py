@@ -136,7 +136,7 @@ def test_report_as_of_a_block_beyond_the_chain_names_the_newest_block(page, book
     _, ada, _ = books.run(books.open())
     newest = books.node.applied_index
     for ahead, view in enumerate(("month-end", f"account-statement/{ada}"), 1):
-        visit(page, books, f"{view}?block={newest + ahead}")
+        visit(page, books, f"{view}?block={newest + ahead}", "ada")
         message = f"There is no block {newest + ahead}. This node's newest block is {newest}."
         expect(page.get_by_role("alert")).to_contain_text(message)
 

@@ -23,7 +23,7 @@ ADDRESS = "10.77.0.1"
 @pytest.fixture(scope="module")
 def enter():
     """The command prefix that enters a new namespace, which has no route to any other host."""
-    if subprocess.call(["unshare", "--net", "true"]):
+    if os.geteuid() or subprocess.call([require_program("unshare"), "--net", "true"]):
         pytest.skip("creating a network namespace needs root")
     ip = require_program("ip")
     script = f"{ip} link set lo up && {ip} addr add {ADDRESS}/32 dev lo && echo ready && exec cat"

@@ -8,6 +8,7 @@ from playwright.sync_api import expect
 from bitnexus import DeclinedError
 from bitnexus.node.api.handlers import account_reads
 from tests.browser.books_page import MARKUP, PHONE, UNAVAILABLE, books, search, stop_polls, visit
+from tests.node.books_stage import pay, send_operations
 from tests.storage.bank import ANN
 
 __all__ = ["books"]
@@ -167,6 +168,54 @@ def test_lost_request_is_not_sent_again_after_a_change(page, books):
     assert "all" == books.run(books.node.account(ada)).frozen
 
 
+def test_delayed_refund_can_be_settled_after_a_change_and_is_recorded_once(page, books):
+    _, ada, shop = books.run(books.open())
+    paid = books.run(books.node.transfer(ada, shop, "30", "EUR"))
+    visit(page, books, f"transfer/{paid.id}")
+    expect(start(page, "Refund", {"Amount": "10"})).to_contain_text("20.00 EUR can still")
+    page.route("**/ledger/operations", lambda route: route.abort(), times=1)
+    with page.expect_request("**/ledger/operations") as delayed:
+        page.get_by_role("button", name="Refund 10.00 EUR").click()
+    books.run(books.node.reverse(paid.id, amount="1"))
+    page.get_by_role("button", name="Send again").click()
+    expect(page.get_by_text("The earlier attempt can still be recorded")).to_be_visible()
+    page.get_by_role("button", name="Send it despite the change").click()
+    expect(page.get_by_role("alert")).to_contain_text("Recorded: Refund 10.00 EUR")
+    assert books.run(books.post("operations", delayed.value.post_data)).is_success
+    assert ["81.00"] == balances(books, ada)
+
+
+def test_history_and_refund_of_a_hold_do_not_depend_on_its_declines(page, books):
+    """Only the declines can be slow, and a node of 0.13.0 rejects their request."""
+    node, (_, ada, shop) = books.node, books.run(books.open())
+    hold = books.run(node.transfer(ada, shop, "30", "EUR", hold_s=3600))
+    capture = books.run(node.capture(hold.id))
+    with pytest.raises(DeclinedError):
+        books.run(node.reverse(capture.id, amount="31"))
+    rejection = {"status": 400, "json": {"detail": "query.outcome: is not a parameter"}}
+    page.route(re.compile("outcome=any"), lambda route: route.fulfill(**rejection))
+    visit(page, books, f"transfer/{hold.id}")
+    steps = page.get_by_role("region", name="History").get_by_role("listitem")
+    expect(page.get_by_role("alert")).to_contain_text("Declined attempts could not be loaded")
+    expect(steps).to_have_count(2)
+    expect(buttons(page)).to_have_text(["Refund"])
+    page.unroute_all(behavior="wait")
+    page.get_by_role("button", name="Try again").click()
+    expect(steps).to_have_count(3)
+
+
+@pytest.mark.parametrize("status", [403, 404])
+def test_payment_disappears_when_the_node_no_longer_serves_it(page, books, status):
+    _, ada, shop = books.run(books.open())
+    paid = books.run(books.node.transfer(ada, shop, "30", "EUR"))
+    visit(page, books, f"transfer/{paid.id}")
+    expect(buttons(page)).to_have_text(["Refund"])
+    refusal = {"status": status, "json": {"detail": "refused"}}
+    page.route("**/api/v1/ledger/**", lambda route: route.fulfill(**refusal))
+    books.run(books.node.transfer(ada, shop, "1", "EUR"))
+    expect(page.get_by_role("main")).to_have_text("refused.Try again")
+
+
 def test_failed_background_read_keeps_each_dialog_and_its_input(page, books):
     node, (bank, ada, shop) = books.node, books.run(books.open())
     paid = books.run(node.transfer(ada, shop, "30", "EUR"))
@@ -187,7 +236,8 @@ def test_failed_background_read_keeps_each_dialog_and_its_input(page, books):
         page.unroute_all(behavior="wait")
 
 
-def test_dialog_that_is_cancelled_while_the_node_is_slow_sends_nothing(page, books):
+@pytest.mark.parametrize("is_cancelled", [True, False])
+def test_cancel_or_a_polled_change_during_a_slow_check_sends_nothing(page, books, is_cancelled):
     _, ada, _ = books.run(books.open())
     visit(page, books, f"account/{ada}")
     expect(start(page, "Freeze")).to_contain_text("cannot pay")
@@ -202,7 +252,11 @@ def test_dialog_that_is_cancelled_while_the_node_is_slow_sends_nothing(page, boo
       document.querySelector("dialog button.main").click();
     }""")
     page.wait_for_function("() => window.deliver")
-    page.get_by_role("button", name="Cancel").click()
+    if is_cancelled:
+        page.get_by_role("button", name="Cancel").click()
+    else:
+        books.run(books.node.update_account(ada, floor="1"))
+        expect(page.get_by_role("dialog")).to_contain_text("The account has changed")
     page.evaluate("deliver()")
     assert "bitnexus-action" not in page.evaluate("JSON.stringify(sessionStorage)")
     assert books.run(books.node.account(ada)).frozen is None
@@ -223,6 +277,32 @@ def test_scoped_token_sees_its_declined_refund_and_the_changes_of_its_account(pa
     expect(page.locator(".change")).to_have_text(changes)
     payers = books.read(f"transfers/{paid.id}/follow-ups", outcome="any", token="ada")
     assert [] == books.run(payers)["transfers"], "a decline discloses the payee's balance"
+
+
+def test_hold_is_extended_without_an_amount(page, books):
+    _, ada, shop = books.run(books.open())
+    hold = books.run(books.node.transfer(ada, shop, "30", "EUR", hold_s=3600))
+    visit(page, books, f"transfer/{hold.id}")
+    effect = start(page, "Increase")
+    page.get_by_label("Expires").select_option("In 1 day")
+    expect(effect).to_contain_text("30.00 EUR is on hold")
+    confirm(page, "Extend the hold")
+
+
+def test_scoped_token_is_offered_the_changes_of_accounts_only(page, books):
+    bank, _, _ = books.run(books.open())
+    books.run(books.node.open_account("petra", currency="EUR"))
+    members = [
+        {"transfer": pay(bank, "petra", "1")},
+        {"update": {"account": "petra", "ceiling": "5"}},
+        {"lock_period": {"through": "none"}},
+    ]
+    results = books.run(send_operations(books, *members, atomic=True)).json()["results"]
+    visit(page, books, f"transfer/{results[0]['id']}", "pe-read")
+    group = page.get_by_role("region", name="Group")
+    expect(group.locator("tbody tr")).to_have_count(3)
+    group.get_by_role("button", name="Show changes").click()
+    expect(group).to_contain_text("Ceiling: none → 5.00")
 
 
 @pytest.mark.parametrize(("rest", "held"), [("release", 0), ("keep", 50)])

@@ -35,6 +35,7 @@ TOKENS = {
     "ada-read-pay": (frozenset({Right.READ, Right.PAY}), ["ada-*"]),
     "ada-manage": (frozenset({Right.MANAGE}), ["ada-*"]),
     "eve": (_TELLER, ["eve-*"]),
+    "pe-read": (frozenset({Right.READ}), ["pe*"]),  # this scope includes the user of period locks
     "market-pay": (frozenset({Right.PAY}), ["market:*"]),
     "market-read": (frozenset({Right.READ}), ["market:*"]),
 }
