@@ -39,7 +39,8 @@ const freeze = (account, label, choices) => choices.length > 0 && {
   label,
   basis: accountBasis(account),
   initial: { frozen: choices[0][0] },
-  fields: ({ choice }) => choice("frozen", "Stop", choices),
+  fields: ({ choice }) => html`<div>${choice("frozen", "Stop", choices)}
+    <small class="soft">Currently stopped: ${new Map(STOPS).get(account.frozen ?? "none").toLowerCase()}.</small></div>`,
   plan({ frozen }) {
     if (!choices.some(([value]) => value === frozen)) throw new InputError("Select what to stop.");
     const side = frozen === "debits" ? ` the ${account.frozen ? "credits" : "debits"} of` : "";

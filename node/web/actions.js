@@ -151,15 +151,16 @@ function ActionForm({ action, isWithdrawn, reload, access, sender, close }) {
     if (preview.problem && !preview.isLoading) return html`<${ErrorNote} problem=${preview.problem} retry=${preview.retry} />`;
     if (!result) return html`<p class="soft">Checking…</p>`;
     if (locked) return html`<${Note} tone="warn">This needs signatures of the keys of <bdi>${locked}</bdi>. The explorer cannot sign, so use the command line or a program.<//>`;
-    if (result.reason) return html`<${Note} tone="bad"><${Decline} decline=${result} isPreview /><//>`;
+    if (result.reason) return html`<${Note} tone="bad"><${Decline} decline=${result} isPreview />
+      <p><button type="button" class="link" onClick=${preview.retry}>Check again</button></p><//>`;
     return plan.effect(result);
   };
   return html`
-    <form class="record" onSubmit=${submit}>${action.fields({ values, change, field, choice })}
+    <form class="record" onSubmit=${submit}>${!isWithdrawn && action.fields({ values, change, field, choice })}
       <section class="effect" aria-label="Effect" aria-live="polite"><h3>Effect</h3>${effect()}</section>
       ${problem && html`<${ErrorNote} problem=${problem} />`}
       <p class="take-away"><button class="main" disabled=${!isReady}><bdi>${(!isOutdated && plan?.summary) || action.label}</bdi></button>
-        <button type="button" onClick=${close}>Cancel</button></p>
+        <button type="button" onClick=${close}>Cancel</button>${basis && isChecking && html`<span class="soft" role="status">Checking the ${basis.noun}…</span>`}</p>
     </form>`;
 }
 

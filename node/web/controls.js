@@ -107,7 +107,7 @@ async function readChanges(index, position) {
 async function readBlockChanges(name, index) {
   const orUnopened = (problem) => (problem.status === 404 ? UNOPENED : Promise.reject(problem));
   const [before, after] = await Promise.all([readAccount(name, index - 1).catch(orUnopened), readAccount(name, index)]);
-  return [`In block ${number(index)} as a whole:`, ...describeChanges(before, after, metadataChanges(before.metadata, after.metadata))];
+  return [`All changes in block ${number(index)}:`, ...describeChanges(before, after, metadataChanges(before.metadata, after.metadata))];
 }
 
 function describeChanges(before, after, metadataLines) {

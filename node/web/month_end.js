@@ -43,6 +43,12 @@ function TrialBalance({ from, to, block, address }) {
   const found = useTree({ from: from || FIRST_DAY, to, at_index: block }, null);
   const { data, problem, progress } = found;
   const [saved, setSaved] = useState(0);
+  const [printState, setPrintState] = useState("unused");
+  const printIfWaiting = () => {
+    if (printState !== "waiting") return;
+    setPrintState("printed");
+    print();
+  };
   const [save, isSaving, saveProblem] = useAction(async () => {
     const rows = [];
     let page = { next: null };
@@ -62,11 +68,12 @@ function TrialBalance({ from, to, block, address }) {
       <div class="heading"><div><h2>Trial balance <span class="tag ${data.locked ? "posted" : "held"}">${data.locked ? "Locked" : "Not locked"}</span></h2>
         <p class="soft">${period}, by booking date, as of block ${number(data.read_index)}.</p></div>
         <p class="take-away">${!block && html`<a class="button" href=${address({ from, to, block: data.read_index })}>Permanent link</a>`}
-          <button type="button" onClick=${() => print()}>Print</button>
+          <button type="button" disabled=${printState === "waiting" || data.rows.length === 0} onClick=${() => setPrintState("waiting")}>${printState === "waiting" ? "Loading rows…" : "Print"}</button>
           <button type="button" disabled=${isSaving} onClick=${save}>${isSaving ? `${number(saved)} rows…` : "Download CSV"}</button></p></div>
       <${PinNote} block=${block} newest=${address({ from, to })} />
       <${QueryError} of=${found} /><${Freshness} data=${data} />
       ${saveProblem && html`<${ErrorNote} problem=${saveProblem} />`}
-      <div class="panel">${data.rows.length ? html`<${AccountTree} root=${data} columns=${COLUMNS} linkOf=${linkOf} />` : html`<p class="empty">There are no accounts.</p>`}</div>
+      <div class="panel">${data.rows.length ? html`<${AccountTree} root=${data} columns=${COLUMNS} linkOf=${linkOf}
+        isForPrint=${printState !== "unused"} onLoaded=${printIfWaiting} />` : html`<p class="empty">There are no accounts.</p>`}</div>
     </section>`;
 }

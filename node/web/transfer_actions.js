@@ -114,15 +114,17 @@ function increase(hold) {
     const amount = readPositive(text, credits.length ? decimalsIn(hold.remaining) : undefined);
     return [{ account: payer, amount: negate(amount), currency }, ...(credits.length ? shareAmong(credits, amount) : [{ account: hold.requested.to, amount, currency }])];
   };
+  const deadlines = [["", `Unchanged: ${zonedMoment(hold.expires_at)}`], ...DEADLINES.filter(([seconds]) => deadlineAfter(seconds) > Date.parse(hold.expires_at))];
   return {
     label: "Increase",
     initial: { amount: "", payer: payers.at(-1), deadline: "", memo: "" },
     fields: (form) => html`
       ${takesAmount && form.field("amount", `Additional amount in ${currency}`, { inputmode: "decimal" })}
       ${takesAmount && payers.length > 1 && form.choice("payer", "Reserve it in", payers.map((name) => [name, name]))}
-      ${form.choice("deadline", "Expires", [["", `Unchanged: ${zonedMoment(hold.expires_at)}`], ...DEADLINES.filter(([seconds]) => deadlineAfter(seconds) > Date.parse(hold.expires_at))])}
+      ${form.choice("deadline", "Expires", deadlines)}
       ${memoField(form)}`,
     plan(values) {
+      if (!deadlines.some(([seconds]) => seconds === values.deadline)) throw new InputError("Select when the hold expires.");
       const added = values.amount.trim() ? addedBy(values) : [];
       if (added.length === 0 && !values.deadline) throw new InputError(takesAmount ? "Enter an amount, or select a later expiry." : "Select a later expiry.");
       return {

@@ -4,6 +4,7 @@ import { useEffect, useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { addressOf, useVisitState } from "./router.js";
 import { AccountTags } from "./account_actions.js";
+import { isTransient } from "./api.js";
 import { ErrorNote, Loading } from "./components.js";
 import { useLiveQuery, useQuery } from "./query.js";
 import { fetchFresh, requireBlock } from "./history.js";
@@ -12,6 +13,7 @@ import { count, number } from "./format.js";
 
 export const TREE_PATH = "api/v1/ledger/account-tree";
 const PAGE_ROWS = 100;
+const PRINTED_PAGES = 50;
 /** A tree with at most this many accounts starts expanded. */
 const EXPANDED_ACCOUNTS = 100;
 const MAX_INDENT = 5;
@@ -55,8 +57,12 @@ export function useTree(query, version) {
 export const Progress = ({ of: page }) => (page ? html`<p class="loading" role="status">${page.scanned_index < page.read_index
   ? `Reading block ${number(page.scanned_index)} of ${number(page.read_index)}…` : `Summing the accounts: ${number(page.scanned_accounts)} so far…`}</p>` : html`<${Loading} />`);
 
-/** A table that starts from `root`, a result of `useTree`. If `isBrief` is set, the groups start collapsed and there is no total. */
-export function AccountTree({ root, columns, isBrief = false, linkOf = (name) => addressOf("account", name) }) {
+/**
+ * A table that starts from `root`, a result of `useTree`. If `isBrief` is set, the groups start collapsed and there is no total.
+ *
+ * With `isForPrint`, it loads the further pages of each open group. `onLoaded` is called when it shows all wanted rows.
+ */
+export function AccountTree({ root, columns, isBrief = false, isForPrint = false, onLoaded, linkOf = (name) => addressOf("account", name) }) {
   const [{ toggled, extraPages }, setView] = useVisitState(`tree ${root.query.prefix}`, { toggled: [], extraPages: [] });
   const [startsOpen] = useState(!isBrief && accountsIn(root.sums) <= EXPANDED_ACCOUNTS);
   const pages = useRef({});
@@ -64,18 +70,24 @@ export function AccountTree({ root, columns, isBrief = false, linkOf = (name) =>
   const isOpen = (name) => toggled.includes(name) !== startsOpen;
   const toggle = (name) => setView({ extraPages, toggled: toggled.includes(name) ? toggled.filter((one) => one !== name) : [...toggled, name] });
   const showMore = (prefix) => setView({ toggled, extraPages: [...extraPages, prefix] });
-  const found = useQuery(`tree rows ${JSON.stringify([root.query, root.read_index, toggled, extraPages])}`, async () => ({
-    lines: await linesOf(pages.current, root.query.prefix ?? "", 0, isOpen, extraPages), sums: root.sums,
-  }));
+  const pageCount = (prefix) => Math.max(isForPrint ? PRINTED_PAGES : 1, 1 + extraPages.filter((one) => one === prefix).length);
+  const found = useQuery(`tree rows ${JSON.stringify([root.query, root.read_index, toggled, extraPages, isForPrint])}`, async () => {
+    const lines = await linesOf(pages.current, root.query.prefix ?? "", 0, isOpen, pageCount);
+    return { lines, sums: root.sums, isStale: lines.some(({ problem }) => isTransient(problem)) }; // a stale query is repeated
+  });
+  useEffect(() => {
+    if (!found.isLoading && found.data?.lines.every(({ problem }) => !problem)) onLoaded?.();
+  });
   if (found.problem && !found.isLoading) return html`<${ErrorNote} problem=${found.problem} retry=${found.retry} />`;
   if (!found.data) return html`<${Loading} />`;
   const cells = (sums) => columns.map(([field, title]) => html`<td class="n ${field}" data-label=${title}>${sums.map((one) => html`
     <div>${!ZERO_COLUMNS.includes(field) && signOf(one[field]) === 0 ? html`<span class="soft">–</span>`
       : html`<${Money} amount=${field === "available" ? sumOf([one.balance, negate(one.held)]) : one[field]} currency=${one.currency} />`}</div>`)}</td>`);
-  const line = ({ row, prefix, depth, isOwn, isExpanded }) => {
+  const line = ({ row, prefix, depth, isOwn, isExpanded, problem }) => {
     const indent = `depth-${Math.min(depth, MAX_INDENT)}`;
     if (!row) return html`<tr key="more ${prefix}" class="${indent} more"><td colspan=${columns.length + 1}>
-      <span class="soft">This list is incomplete. </span><button type="button" class="link" onClick=${() => showMore(prefix)}>Show more</button></td></tr>`;
+      <span class="soft">This list is incomplete. </span>${problem ? html`<${ErrorNote} problem=${problem} retry=${found.retry} />`
+        : html`<button type="button" class="link" onClick=${() => showMore(prefix)}>Show more</button>`}</td></tr>`;
     const label = row.name.slice(prefix.length) || row.name || ":";
     if (row.is_group && !isOwn) return html`<tr key="group ${row.name}" class="${indent} group ${isExpanded ? "expanded" : ""}">
       <td><button type="button" class="opener" aria-expanded=${isExpanded} onClick=${() => toggle(row.name)}>
@@ -94,23 +106,28 @@ export function AccountTree({ root, columns, isBrief = false, linkOf = (name) =>
     </table>`;
 }
 
-/** Return the visible lines below `prefix`. A line without a row stands for further pages. `read` caches the pages of the root's block. */
-async function linesOf({ root, read }, prefix, depth, isOpen, extraPages) {
+/** Return the visible lines below `prefix`. A line without a row stands for further pages, or has the `problem` of their read. `read` caches the pages of the root's block. */
+async function linesOf({ root, read }, prefix, depth, isOpen, pageCount) {
   const pageAfter = async (after) => {
     const key = `${after} ${prefix}`;
     if (!read.has(key)) read.set(key, await readPage({ ...root.query, prefix, after, at_index: root.read_index, limit: PAGE_ROWS }));
     return read.get(key);
   };
-  let page = depth === 0 ? root : await pageAfter(null);
-  const rows = [...page.rows];
-  for (let left = extraPages.filter((one) => one === prefix).length; left > 0 && page.next !== null; left -= 1) {
-    page = await pageAfter(page.next);
-    rows.push(...page.rows);
+  const rows = [];
+  let page = {};
+  let problem;
+  try {
+    for (let loaded = 0; loaded < pageCount(prefix) && page.next !== null; loaded += 1) {
+      page = depth === 0 && loaded === 0 ? root : await pageAfter(page.next);
+      rows.push(...page.rows);
+    }
+  } catch (error) {
+    problem = error;
   }
   const lines = await Promise.all(rows.map(async (row) => {
     if (!row.is_group || !isOpen(row.name)) return [{ row, prefix, depth, isExpanded: false }];
     const own = row.own ? [{ row, prefix, depth: depth + 1, isOwn: true }] : [];
-    return [{ row, prefix, depth, isExpanded: true }, ...own, ...await linesOf({ root, read }, `${row.name}:`, depth + 1, isOpen, extraPages)];
+    return [{ row, prefix, depth, isExpanded: true }, ...own, ...await linesOf({ root, read }, `${row.name}:`, depth + 1, isOpen, pageCount)];
   }));
-  return [...lines.flat(), ...(page.next === null ? [] : [{ prefix, depth }])];
+  return [...lines.flat(), ...(page.next === null ? [] : [{ prefix, depth, problem }])];
 }

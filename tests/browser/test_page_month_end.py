@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import expect
 
 from bitnexus.node.books import account_tree
-from tests.browser.books_page import PHONE, books, url_of, visit
+from tests.browser.books_page import PHONE, UNAVAILABLE, books, url_of, visit
 
 __all__ = ["books"]
 
@@ -114,15 +114,28 @@ def test_tree_sums_the_accounts_that_it_has_not_loaded(page, books, monkeypatch)
 
     monkeypatch.setattr(account_tree, "PAGE_READS", 40)  # pages end early, as on a busy node
     visit(page, books, "month-end")
+    page.emulate_media(media="print")
+    expect(page.get_by_role("button", name="many").locator("small")).to_be_visible()
     page.get_by_role("button", name="many").click()
     expect(page.locator("a[title^='many:']")).to_have_count(100)
-    page.emulate_media(media="print")
     expect(page.get_by_text("This list is incomplete")).to_be_visible()
     page.emulate_media(media="screen")
     page.get_by_title("many:099").click()
     expect(page.get_by_text("Opening balance").first).to_be_visible()
     page.go_back()
     expect(page.locator("a[title^='many:']")).to_have_count(100)
+
+    page.evaluate("""() => {
+      window.printed = [];
+      window.print = () => printed.push(document.querySelectorAll("a[title^='many:']").length);
+    }""")
+    page.route("**/account-tree*", lambda route: route.fulfill(**UNAVAILABLE))
+    page.get_by_role("button", name="Print").click()
+    expect(page.get_by_role("table").get_by_role("alert")).to_contain_text("no leader is known")
+    expect(page.locator("a[title^='many:']")).to_have_count(100)
+    page.unroute_all(behavior="wait")
+    expect(page.get_by_role("button", name="Print")).to_be_enabled()
+    assert [250] == page.evaluate("printed")
 
     visit(page, books, "accounts?search=many")
     page.get_by_role("button", name="Show more accounts").click()

@@ -146,7 +146,10 @@ def test_action_applies_only_to_the_state_that_the_user_saw(page, books):
     freeze = node.update_account(ada, frozen="all")
     confirm_unaware(page, books, "Freeze the debits", freeze, "account")
     expect(effect).to_contain_text("“Freeze” no longer applies")
+    expect(page.get_by_label("Stop")).to_have_count(0)
     page.get_by_role("button", name="Cancel").click()
+    start(page, "Unfreeze")
+    expect(page.get_by_role("dialog")).to_contain_text("Currently stopped: debits and credits")
 
     books.run(node.lock_period("2002-02-28"))
     visit(page, books, "month-end")
@@ -252,6 +255,7 @@ def test_cancel_or_a_polled_change_during_a_slow_check_sends_nothing(page, books
       document.querySelector("dialog button.main").click();
     }""")
     page.wait_for_function("() => window.deliver")
+    expect(page.get_by_role("dialog")).to_contain_text("Checking the account")
     if is_cancelled:
         page.get_by_role("button", name="Cancel").click()
     else:
@@ -273,7 +277,11 @@ def test_scoped_token_sees_its_declined_refund_and_the_changes_of_its_account(pa
     expect(history.get_by_role("listitem").last).to_contain_text("Insufficient funds")
     visit(page, books, f"account/{shop}", "shop")
     page.get_by_role("button", name="Show changes").click()
-    changes = [re.compile("^In block"), "Floor: 0.00 → 25.00", "Metadata tier: none → 2"]
+    changes = [
+        re.compile("^All changes in block"),
+        "Floor: 0.00 → 25.00",
+        "Metadata tier: none → 2",
+    ]
     expect(page.locator(".change")).to_have_text(changes)
     payers = books.read(f"transfers/{paid.id}/follow-ups", outcome="any", token="ada")
     assert [] == books.run(payers)["transfers"], "a decline discloses the payee's balance"
@@ -286,7 +294,22 @@ def test_hold_is_extended_without_an_amount(page, books):
     effect = start(page, "Increase")
     page.get_by_label("Expires").select_option("In 1 day")
     expect(effect).to_contain_text("30.00 EUR is on hold")
+    books.run(books.node.increase(hold.id, hold_s=200_000))
+    page.get_by_role("button", name="Review the effect again").click()
+    expect(effect).to_contain_text("Select when the hold expires")
+    page.get_by_label("Expires").select_option("In 7 days")
     confirm(page, "Extend the hold")
+
+
+def test_declined_dry_run_can_be_repeated(page, books):
+    node, (_, ada, shop) = books.node, books.run(books.open())
+    paid = books.run(node.transfer(ada, shop, "30", "EUR"))
+    books.run(node.update_account(shop, frozen="debits"))
+    visit(page, books, f"transfer/{paid.id}")
+    expect(start(page, "Refund")).to_contain_text("This would be declined")
+    books.run(node.update_account(shop, frozen=None))
+    page.get_by_role("button", name="Check again").click()
+    confirm(page, "Refund 30.00 EUR")
 
 
 def test_scoped_token_is_offered_the_changes_of_accounts_only(page, books):
