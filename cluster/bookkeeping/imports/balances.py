@@ -169,6 +169,12 @@ def total_of(rows: Iterable[Movement]) -> Decimal:
     return exact_sum(row.amount for row in rows)
 
 
+def turnover(rows: list[Movement]) -> tuple[Decimal, Decimal]:
+    """Return the money in and the money out, both without a sign."""
+    money_in = total_of(row for row in rows if row.amount > 0)
+    return money_in, EXACT.subtract(money_in, total_of(rows))
+
+
 def exact_sum(amounts: Iterable[Decimal]) -> Decimal:
     """Add amounts without rounding."""
     return reduce(EXACT.add, amounts, Decimal(0))

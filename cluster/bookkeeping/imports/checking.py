@@ -17,12 +17,13 @@ from bitnexus.cluster.bookkeeping.imports.balances import (
     check_running,
     rounded,
     total_of,
+    turnover,
 )
 from bitnexus.cluster.bookkeeping.imports.dates import split_date
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, TableError
 from bitnexus.cluster.bookkeeping.imports.explanations import explain_difference, explain_signs
 from bitnexus.cluster.bookkeeping.imports.header import is_money
-from bitnexus.cluster.bookkeeping.imports.layout import BALANCE_ROW, Layout
+from bitnexus.cluster.bookkeeping.imports.layout import BALANCE_ROW, TEXT_ROW, TOTAL_ROW, Layout
 from bitnexus.cluster.bookkeeping.imports.names import balance_side
 from bitnexus.cluster.bookkeeping.imports.options import NO_COLUMN
 from bitnexus.cluster.bookkeeping.imports.rows import NumberCell
@@ -40,6 +41,8 @@ class Balances(NamedTuple):
     has_opening: bool = False
     """False if the opening balance is only computed from the amounts."""
     has_closing: bool = False
+    is_single_row: bool = False
+    """Whether the only row has a running balance, and so determines the opening balance."""
     invalid_row: tuple[int, str] | None = None
     """The first row whose running balance contradicts the amounts, and the explanation."""
     is_unrelated: bool = False
@@ -82,7 +85,10 @@ def check_balances(layout: Layout, movements: list[Movement]) -> Balances:
     elif not running.is_running:  # In a T-account, the closing balance is on the opposite side.
         reached = (EXACT.add(value, total) for value in openings.possible if value)
         closings.possible.extend([end for end in reached if _has_size(end, closings.possible)])
-    return _check_ends(layout, movements, running, openings, closings)
+    found = _check_ends(layout, movements, running, openings, closings)
+    if found.mismatch or closings.possible or not layout.options.is_import:
+        return found
+    return found._replace(mismatch=_check_totals(layout, movements, found.periods))
 
 
 def find_balance(layout: Layout, movements: list[Movement]) -> str | None:
@@ -125,6 +131,7 @@ def _check_running(layout: Layout, movements: list[Movement]) -> Balances:
         is_running=True,
         has_opening=check.related > 0 and first.day == rows[0].day,
         has_closing=rows[-1].balance is not None,
+        is_single_row=len(rows) == 1,
     )
 
 
@@ -159,6 +166,33 @@ def _check_ends(
     if openings.certain and found.has_closing and not is_debt:
         return mismatch(openings.certain[0], found.periods[-1].closing)
     return found
+
+
+def _check_totals(layout: Layout, rows: list[Movement], periods: Sequence[Period]) -> str | None:
+    """Explain a total that no sum of the rows equals. Rows can be missing at either end."""
+    is_whole = set(layout.reasons.values()) <= {BALANCE_ROW, TOTAL_ROW, TEXT_ROW}
+    totals = [
+        (row, cells)
+        for row, cells in layout.summaries
+        if layout.reasons[row] == TOTAL_ROW and not balance_side(cells)
+    ]
+    has_subtotals = bool(rows) and any(row < rows[-1].row for row, _ in totals)
+    if not (rows and is_whole) or has_subtotals or "fee" in layout.columns.roles:
+        return None
+    net, sides = total_of(rows), turnover(rows)
+    # In a T-account, each side includes a balance, and both sides are equal.
+    starts = [Decimal(0), *(balance.copy_abs() for period in periods for balance in period)]
+    sums = [EXACT.add(side, start) for side in (0, *sides) for start in starts]
+    for row, cells in totals:
+        with suppress(CellError, TableError):
+            stated = layout.money.in_major_units(layout.money.read(cells).value, rows[0].currency)
+            if not _has_size(stated, [net, EXACT.add(*sides), *sums]):
+                return (
+                    f"row {row} has a total of {stated:f}, but the rows have {sides[0]:f} in and "
+                    f"{sides[1]:f} out, which gives {net:f}. Download the file again. If it is "
+                    "complete, pass the bank's balance as `--closing-balance AMOUNT`."
+                )
+    return None
 
 
 def _stated_balances(

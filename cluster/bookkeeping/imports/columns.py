@@ -263,21 +263,20 @@ class Columns:
             ]
         )
         candidates = [*named, *numeric]
-        advice, assumed = " For two columns, pass `--debit COLUMN --credit COLUMN`.", None
         # A last row with totals fills both columns.
         for end, (debit, credit) in product(
             (None, -1), combinations([at for at in candidates if at in numbers], 2)
         ):
             if arithmetic.are_exclusive(numbers[debit][:end], numbers[credit][:end]):
                 first, second = map(self.word, sorted((debit, credit)))
-                advice = (
-                    f" If {first} has the money out and {second} the money in, pass `--debit "
-                    f"{first} --credit {second}`, and otherwise swap them."
+                self._questions.append(
+                    f"The amount column is unclear. If {first} has the money out and {second} the "
+                    f"money in, pass `--debit {first} --credit {second}`, and otherwise swap them. "
+                    "For a single column, pass `--amount COLUMN`."
                 )
-                assumed = {"debit": self.names[debit], "credit": self.names[credit]}
-                break
-        self._ask("amount", candidates, advice)
-        self._assumed = assumed or self._assumed
+                self._assumed = {"debit": self.names[debit], "credit": self.names[credit]}
+                return
+        self._ask("amount", candidates, " For two columns, pass `--debit COLUMN --credit COLUMN`.")
 
     def _find_date(self) -> None:
         if self._options.dates == "as-written":
@@ -401,9 +400,10 @@ class Columns:
             + "".join(f" (such as {cell.strip()!r})" for cell in self._cells(at)[:1])
             for at in list(dict.fromkeys(candidates))[:_SHOWN_COLUMNS]
         ]
+        if role != "amount" or not self._options.moves_money:  # A transfer needs an amount.
+            choices.append(f"`{self._options.flag(role)} {NO_COLUMN}`")
         self._questions.append(
-            f"The {role} column is unclear. Pass {', '.join(choices)} "
-            f"or `{self._options.flag(role)} {NO_COLUMN}`.{advice}"
+            f"The {role} column is unclear. Pass {' or '.join(choices)}.{advice}"
         )
 
     def _named(self, role: str) -> list[int]:

@@ -2,7 +2,7 @@
 
 import shlex
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
 from itertools import islice
 from typing import Final
@@ -67,31 +67,50 @@ class CurrencyCheck:
         text = f"{', '.join(islice(findings, _SHOWN))}, but the rows are read as {booked}. "
         text += "Such rows need an account in their currency."
         places = sorted({stated.column for stated in foreign if stated.column is not None})
+        is_partial = bool(places) and foreign.total() < self._rows
         if places:
-            text += self._advice({at: own_cells[at] for at in places}, booked)
+            codes = {stated.code for stated in foreign}
+            is_certain = codes <= DECIMALS.keys() and self._are_only_source(places, own_cells)
+            cells = {at: own_cells[at] for at in places}
+            text += self._advice(cells, booked, codes if is_certain else set())
         elif self._columns.currencies.is_per_amount:
             text += f" Pass `--currency ={booked} --where currency={booked}` to omit them."
         elif any(stated.source.startswith("row") for stated in foreign):
             text += " If a title does not apply to them, omit it with `--skip-rows ROWS`."
         # If all rows are foreign, their closing balance may be in that currency too.
-        is_partial = bool(places) and foreign.total() < self._rows
         is_checked = is_partial and all(self._sums[stated.code] for stated in foreign)
         yield Doubt(text, Proof.CLOSING_BALANCE if is_checked else Proof.NONE)
 
-    def _advice(self, own_cells: dict[int, set[str]], booked: str) -> str:
-        selector, options = self._columns.selector, self._layout.options
-        where = " ".join(
-            f"--where {shlex.quote(f'{selector(at)}={cell}')}"
-            for at, cells in own_cells.items()
-            for cell in sorted({"", booked, *cells})
+    def _are_only_source(self, places: list[int], agreeing: Iterable[int | None]) -> bool:
+        """Return whether columns have the amounts' currency, and no other source has another."""
+        columns, currencies = self._columns, self._columns.currencies
+        sides = {at for at, role in currencies.amount_roles.items() if role != "amount"}
+        has_rival = "currency" in columns.roles or bool({*agreeing} - {*places} - sides)
+        return not has_rival and any(
+            at in currencies.amount_roles or columns.usual[at] == "currency"
+            for at in places
+            if not currencies.is_original(at)
         )
-        ignored = shlex.quote(",".join(map(selector, own_cells)))
-        text = f" If they are converted to {booked}, pass `--ignore-columns {ignored}`."
-        rows = self._layout.sample.rows
-        if any(own_cells.values()) or any(
-            not cells[at].strip() for cells in rows for at in own_cells
-        ):
-            text = f" Pass `{where}` to omit them.{text}"
-        if options.is_import and self._columns.is_statement and not options.closing_balance:
+
+    def _advice(self, own_cells: dict[int, set[str]], booked: str, certain: set[str]) -> str:
+        """Offer to ignore `certain` foreign currencies only if the running balance adds them."""
+        columns, options = self._columns, self._layout.options
+        has_own_rows = any(own_cells.values()) or any(
+            not cells[at].strip() for cells in self._layout.sample.rows for at in own_cells
+        )
+        text = ""
+        if has_own_rows:
+            where = " ".join(
+                f"--where {shlex.quote(f'{columns.selector(at)}={cell}')}"
+                for at, cells in own_cells.items()
+                for cell in sorted({"", booked, *cells})
+            )
+            text = f" Pass `{where}` to omit them."
+        elif len(certain) == 1:
+            text = f" For such an account, pass `--currency ={min(certain)}`."
+        if not certain or (has_own_rows and self._layout.inference.confirmed):
+            ignored = shlex.quote(",".join(map(columns.selector, own_cells)))
+            text += f" If they are converted to {booked}, pass `--ignore-columns {ignored}`."
+        if options.is_import and columns.is_statement and not options.closing_balance:
             text += " Confirm the answer with `--closing-balance AMOUNT`."
         return text

@@ -106,6 +106,11 @@ class DateColumn:
         """The kinds of cell seen, as pairs: (the year comes first, the day is 12 or less)."""
         self.read = lru_cache(maxsize=4096)(self._read)
 
+    @property
+    def has_dates(self) -> bool:
+        """Whether any surveyed cell is a date."""
+        return bool(self._votes)
+
     def survey(self, cell: str) -> None:
         """Count a vote for each date order in which the cell is valid."""
         if written := split_date(cell):

@@ -3,12 +3,13 @@
 import re
 import shlex
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from decimal import Decimal
 from itertools import islice, permutations
 from typing import Final
 
 from bitnexus.cluster.bookkeeping.imports import arithmetic
+from bitnexus.cluster.bookkeeping.imports.balances import Period
 from bitnexus.cluster.bookkeeping.imports.errors import Doubt, Proof
 from bitnexus.cluster.bookkeeping.imports.layout import Layout
 from bitnexus.cluster.bookkeeping.imports.money import MAX_SIGN_WORDS
@@ -30,6 +31,16 @@ _SHOWN: Final = 8
 _CENTS: Final = 100
 _DIRECTIONS: Final = 2
 _CARD: Final = re.compile(r"card|karte|kaart|carte|carta|tarjeta|kort|карт|卡|カー")
+_MIN_CHARGES: Final = 3
+"""An account often starts with one or two deposits."""
+DIRECTION: Final = Doubt(
+    "Most amounts are positive, so the direction is unclear. Pass `--unsigned credit` if they are "
+    "money in, or `--unsigned debit` if they are money out, as on a card statement.",
+    Proof.CLOSING_BALANCE,
+)
+FIRST_DIRECTION: Final = Doubt(
+    f"{DIRECTION.text} In `--closing-balance AMOUNT`, a debt is negative.", Proof.NONE
+)
 
 
 def find_doubts(layout: Layout) -> list[Doubt]:
@@ -37,6 +48,18 @@ def find_doubts(layout: Layout) -> list[Doubt]:
     signs = (_direction, _sign_columns, _debit_values)
     checks = (_rows, *signs, _units, _statuses, _amounts, _currency, _dates, _notes)
     return [doubt for check in checks if layout.sample.rows for doubt in check(layout)]
+
+
+def may_show_debts(layout: Layout, periods: Sequence[Period]) -> bool:
+    """Return whether the amounts and the balances could both be reversed, as on a card statement.
+
+    Such a file has many charges and few payments, and adds up with either sign.
+    """
+    if layout.options.unsigned or not layout.money.has_plain_signs:
+        return False
+    into = sum(value > 0 for value in layout.sample.values)
+    out = sum(value < 0 for value in layout.sample.values)
+    return into >= _MIN_CHARGES and into > 2 * out and all(end >= 0 for _, end in periods)
 
 
 def _rows(layout: Layout) -> Iterator[Doubt]:
@@ -69,12 +92,7 @@ def _direction(layout: Layout) -> Iterator[Doubt]:
     is_unchecked = layout.options.is_import and layout.options.balance == NO_COLUMN
     is_mostly_in = into > (out if is_unchecked else 2 * out)
     if into and (is_card or (is_mostly_in and not is_checked)):
-        yield Doubt(
-            "Most amounts are positive, so the direction is unclear. Pass `--unsigned credit` if "
-            "they are money in, or `--unsigned debit` if they are money out, as on a card "
-            "statement.",
-            Proof.CLOSING_BALANCE,
-        )
+        yield DIRECTION
 
 
 def _sign_columns(layout: Layout) -> Iterator[Doubt]:

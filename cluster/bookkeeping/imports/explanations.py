@@ -17,10 +17,11 @@ from bitnexus.cluster.bookkeeping.imports.balances import (
     check_running,
     rounded,
     total_of,
+    turnover,
 )
 from bitnexus.cluster.bookkeeping.imports.dates import label_of
 from bitnexus.cluster.bookkeeping.imports.inference import HEAD_ROWS
-from bitnexus.cluster.bookkeeping.imports.layout import Layout
+from bitnexus.cluster.bookkeeping.imports.layout import BALANCE_ROW, TOTAL_ROW, Layout
 from bitnexus.cluster.bookkeeping.imports.money import MAX_SIGN_WORDS
 from bitnexus.cluster.bookkeeping.imports.names import fold, sign_word
 from bitnexus.node.protocol.amounts import EXACT
@@ -122,6 +123,7 @@ def apparent_balances(layout: Layout, rows: list[Movement], opening: Decimal) ->
     ends = [row for row in rows[:1] + rows[-1:] if total == EXACT.multiply(row.amount, 2) != 0]
     is_long = len(rows) > _MIN_SUMMED_ROWS
     candidates = [{row.row for row in ends if is_long or row.row in layout.labeled}]
+    candidates.append(turnover_rows(rows))
     for start, ordered in product(dict.fromkeys([opening, Decimal(0)]), (rows, rows[::-1])):
         found, closing = _follow_balance(ordered, Period(start, Decimal(0)))
         amounts = (row.amount for row in outer if row.row in found)
@@ -131,6 +133,15 @@ def apparent_balances(layout: Layout, rows: list[Movement], opening: Decimal) ->
             found |= {row.row for row in outer if EXACT.multiply(row.amount, 2) == closing}
             candidates.append(found)
     return max(candidates, key=len)
+
+
+def turnover_rows(rows: list[Movement]) -> set[int]:
+    """Return the two rows at an end of the file that sum its money in and its money out."""
+    for ends, others in ((rows[-2:], rows[:-2]), (rows[:2], rows[2:])):
+        sizes = sorted(row.amount.copy_abs() for row in ends if row.amount and row.balance is None)
+        if len(others) >= _MIN_SUMMED_ROWS and sizes == sorted(turnover(others)):
+            return {row.row for row in ends}
+    return set()
 
 
 def _follow_balance(rows: list[Movement], period: Period) -> tuple[set[int], Decimal]:
@@ -181,7 +192,12 @@ def _single_rows(layout: Layout, rows: list[Movement], excess: Decimal) -> Itera
             yield f"Row {row.row} has that amount. To omit it, pass `--skip-rows {row.row}`."
         elif rounded(EXACT.multiply(row.amount, 2)) == excess:
             yield f"The amounts fit if the sign of row {row.row} is reversed."
-    for skipped, cells in layout.summaries:
-        amounts = (number(cell, layout.money.mark) for _, cell in layout.money.amount_cells(cells))
-        if excess.copy_abs() in {amount.copy_abs() for amount in amounts if amount}:
+    for skipped, cells in (row for row in layout.grid.body() if row[0] in layout.reasons):
+        filled = layout.money.amount_cells(layout.grid.padded(cells))
+        amounts = (number(cell, layout.money.mark) for _, cell in filled)
+        if excess.copy_abs() not in {amount.copy_abs() for amount in amounts if amount}:
+            continue
+        if layout.reasons[skipped] in {BALANCE_ROW, TOTAL_ROW}:
             yield f"Row {skipped} has that amount. To book it, pass `--keep-rows {skipped}`."
+        else:
+            yield f"Row {skipped} has that amount, but is {layout.reasons[skipped]}."

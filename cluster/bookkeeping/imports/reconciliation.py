@@ -45,6 +45,11 @@ class History:
     oldest: StatementRow | None = None
     """The first entry from the first day on, other than an opening balance."""
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether no entry of the account is in effect."""
+        return not (self.has_earlier or self.oldest or self.openings)
+
     async def read(self, ledger: LedgerClient, name: str) -> None:
         """Read an existing account."""
         account = await ledger.account(name)

@@ -19,7 +19,12 @@ from bitnexus.cluster.bookkeeping.imports.balances import Movement, total_of
 from bitnexus.cluster.bookkeeping.imports.checking import Balances, check_balances, find_balance
 from bitnexus.cluster.bookkeeping.imports.columns import Columns
 from bitnexus.cluster.bookkeeping.imports.currency_check import CurrencyCheck
-from bitnexus.cluster.bookkeeping.imports.doubts import find_doubts
+from bitnexus.cluster.bookkeeping.imports.doubts import (
+    DIRECTION,
+    FIRST_DIRECTION,
+    find_doubts,
+    may_show_debts,
+)
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.errors import (
     CellError,
@@ -28,7 +33,11 @@ from bitnexus.cluster.bookkeeping.imports.errors import (
     QuestionError,
     TableError,
 )
-from bitnexus.cluster.bookkeeping.imports.explanations import apparent_balances, omitting
+from bitnexus.cluster.bookkeeping.imports.explanations import (
+    apparent_balances,
+    omitting,
+    turnover_rows,
+)
 from bitnexus.cluster.bookkeeping.imports.grid import RowList, read_grid
 from bitnexus.cluster.bookkeeping.imports.header import (
     resembles_header,
@@ -241,12 +250,14 @@ class Table:
         opening: Decimal = _ZERO,
         *,
         may_repeat: bool = False,
+        is_first: bool = False,
     ) -> list[str]:
         """Return what the balances do not settle.
 
         `currency_of` gives an account's currency, and `opening` is its balance before the rows.
         If a row `may_repeat` a recorded transfer, `--balance none` is not offered.
         A closing balance alone counts for an import, which compares it with the account.
+        If the import `is_first`, the account has no balance that could confirm the signs.
         """
         balances, proof = self.balances, Proof.NONE
         texts = [balances.mismatch] if balances.mismatch else []
@@ -256,6 +267,10 @@ class Table:
             # A sum of zero fits both signs and every unit.
             is_given = self.options.closing_balance is not None and total_of(self.movements)
             proof = Proof.CLOSING_BALANCE if is_given else Proof.BALANCES
+            if is_first and balances.is_single_row and not is_given:
+                proof = Proof.NONE
+            if is_first and may_show_debts(self.layout, balances.periods):
+                doubts = [FIRST_DIRECTION, *(doubt for doubt in doubts if doubt != DIRECTION)]
         elif is_required and not (balances.mismatch or balances.invalid_row):
             is_needed = may_repeat or any(doubt.shows_balance for doubt in doubts)
             texts.append(self._closing_question(opening, is_needed=is_needed))
@@ -276,7 +291,16 @@ class Table:
                 advice = omitting(self.layout, rows, {oldest.row})
                 text = f"Row {oldest.row} has the opening balance as its amount, but no balance."
                 yield Doubt(f"{text} {advice}", Proof.NONE)
-        if not balances.is_confirmed:
+        sums = {row for row in turnover_rows(rows) if row not in self.layout.grid.kept}
+        if sums and not total_of(row for row in rows if row.row in sums):
+            listed = ",".join(map(str, sorted(sums)))
+            advice = omitting(self.layout, rows, sums)
+            yield Doubt(
+                f"Two rows equal the money in and the money out. {advice} "
+                f"If they are payments, pass `--keep-rows {listed}` instead.",
+                Proof.NONE,
+            )
+        elif not balances.is_confirmed:
             yield from self._apparent_balances(opening)
         is_unchecked = options.is_import and self.columns.is_statement and not self.needs_balances
         if is_unchecked and (place := find_balance(self.layout, rows)):
@@ -422,7 +446,8 @@ class Table:
             try:
                 day, time = self.layout.dates.read(cells[at])
             except CellError as error:
-                advice = f"Correct it, or pass `--skip-rows {row}` or `--date none`"
+                option = f"--skip-rows {row}" if self.layout.dates.has_dates else "--date none"
+                advice = f"Correct it, or pass `{option}`"
                 raise CellError(f"{columns.name('date')}: {error}. {advice}") from error
             payload["date"] = day
             described[at] = payload[self._keys.get(at, "date")] = day + time

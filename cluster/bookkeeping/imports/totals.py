@@ -1,10 +1,10 @@
 """The summary of an import: money in, money out, the closing balance and the balance check."""
 
-from collections import defaultdict
 from decimal import Decimal
 
 from bitnexus.cluster.bookkeeping.imports.checking import Balances
 from bitnexus.cluster.bookkeeping.imports.options import NO_COLUMN, FileOptions
+from bitnexus.consensus.currencies import DECIMALS
 from bitnexus.node.protocol.amounts import EXACT
 
 
@@ -22,11 +22,12 @@ class Totals:
             self.check = "the file's balances match its amounts"
         else:
             self.check = f"not run, because the file has {'only one' if periods else 'no'} balance"
-        self._sums: defaultdict[str, list[Decimal]] = defaultdict(lambda: [Decimal(0)] * 2)
+        self._sums: dict[str, list[Decimal]] = {}
 
     def add(self, amount: Decimal, currency: str | None) -> None:
         """Count a row. A negative amount is money out."""
-        sums = self._sums[currency or ""]
+        zero = Decimal(0).scaleb(-(DECIMALS.get(currency or "") or 0))
+        sums = self._sums.setdefault(currency or "", [zero, zero])
         sums[amount < 0] = EXACT.add(sums[amount < 0], amount.copy_abs())
 
     def lines(self) -> list[str]:

@@ -80,6 +80,12 @@ class TableImport:
         """How many rows are not recorded yet."""
         return self.staging.count - len(self.matches.known)
 
+    @property
+    def is_repeat(self) -> bool:
+        """Whether no row is new, although the options do not expect that."""
+        is_expected = self._request.rest or self._request.similar == "skip"
+        return bool(self.staging.derived_count) and not (self.new_count or is_expected)
+
     async def compare(self, ledger: LedgerClient) -> None:
         """Find the rows that are already recorded. Raises CommandError if the user must decide."""
         rights = await read_rights(ledger)
@@ -148,8 +154,7 @@ class TableImport:
 
     def refuse_if_recorded(self) -> None:
         """Raise CommandError if no row is new, unless the options expect that."""
-        is_expected = self._request.rest or self._request.similar == "skip"
-        if self.staging.derived_count and not self.new_count and not is_expected:
+        if self.is_repeat:
             raise CommandError(
                 f"{self._report.file}: the file is already recorded "
                 f"({counted(self.staging.count, 'known row')}); nothing was recorded. "

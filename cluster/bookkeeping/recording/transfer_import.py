@@ -394,10 +394,14 @@ class TransferImport(TableImport):
             )
 
     def _questions(self) -> list[str]:
+        is_new = self._statement_of in self._accounts.missing
         questions = self._table.questions(
-            self._accounts.currencies.get, self._opening, may_repeat=self._may_repeat
+            self._accounts.currencies.get,
+            self._opening,
+            may_repeat=self._may_repeat,
+            is_first=is_new or (self._history is not None and self._history.is_empty),
         )
-        if questions and self._statement_of in self._accounts.missing:
+        if questions and is_new:
             questions += self._new_account_advice()
         return questions
 
@@ -466,7 +470,8 @@ class TransferImport(TableImport):
             detail = f"the ledger lacks {counted(len(self._accounts.missing), 'account')}: {shown}"
             advice = "nothing was recorded. Check the names, or pass `--open-accounts`."
             if self._statement_of in self._accounts.missing:
-                advice = " ".join([advice, *self._new_account_advice(), *self._table.questions()])
+                questions = self._table.questions(is_first=True)
+                advice = " ".join([advice, *self._new_account_advice(), *questions])
             raise CommandError(f"{self._report.file}: {detail}; {advice}", ExitCode.NOT_FOUND)
         if self._accounts.missing and self._statement_of is None and self._wanted.floor is None:
             shown = ", ".join(map(repr, self._accounts.missing[:_SHOWN_ACCOUNTS]))
@@ -512,7 +517,7 @@ class TransferImport(TableImport):
         balances = self._table.balances
         if not any(row.currency for row in self._table.movements):
             yield "The file has no currency, so pass the account's as `--currency =CODE`."
-        can_open = balances.has_opening or not self._table.needs_balances
+        can_open = balances.has_opening or balances.is_single_row or not self._table.needs_balances
         opening = balances.periods[0].opening if balances.periods and can_open else None
         if opening and self._wanted.opening_from is None:
             yield "Pass `--opening-from ACCOUNT` to record the file's opening balance."
@@ -580,7 +585,8 @@ class TransferImport(TableImport):
         name = self._statement_of
         if name is not None and (is_readable or name in self._accounts.missing):
             days = min(self._days, default=None), max(self._days, default=None)
-            self._history = History(*days, DECIMALS.get(self._accounts.currencies[name]) or 0)
+            decimals = DECIMALS.get(self._accounts.currencies[name]) or 0
+            self._history = History(*days, decimals, balance=Decimal(0).scaleb(-decimals))
             if is_readable:
                 await self._history.read(ledger, name)
 
@@ -633,16 +639,16 @@ class TransferImport(TableImport):
                 yield Row.of(one.entry), known.get(one.row, DECLINED) == DECLINED
 
         unmatched = exact_sum(posted.amounts_on(history.last))
-        allowed = None if is_unconfirmed else source  # A computed opening balance always fits.
+        can_open = not is_unconfirmed or (balances.is_single_row and history.is_empty)
+        allowed = source if can_open else None  # A computed opening balance always fits.
         try:
             plan = Reconciliation(name, history, rows, unmatched, allowed).plan(balances.periods)
         except TableError as error:
-            if not (self.new_count or balances.is_running or self._table.options.closing_balance):
+            if self.is_repeat and not (balances.is_running or self._table.options.closing_balance):
                 return  # Version 0.13 imported such a file without checking its balances.
-            is_computed = is_unconfirmed and balances.periods
+            is_computed = not can_open and balances.periods
             self._refuse(self._difference(name, history) if is_computed else str(error))
-        is_empty = not (history.has_earlier or history.oldest or history.openings)
-        if source is not None and is_unconfirmed and is_empty and self.new_count:
+        if source is not None and not can_open and history.is_empty and self.new_count:
             self._refuse(
                 "--opening-from needs an opening balance in the file. If a row has that balance, "
                 "pass its text as `--balance-rows TEXT`, and otherwise omit --opening-from"
@@ -658,6 +664,13 @@ class TransferImport(TableImport):
         table, opening = self._table, self._balance_before(history)
         period = Period(opening, table.balances.periods[0].closing)
         others = [doubt.text for doubt in table.doubts(self._accounts.currencies.get, opening)]
+        lacking = EXACT.subtract(period.closing, self._reached(history))
+        others += (
+            f"Row {row.line} is known, and has that amount. If it is a second, equal payment, "
+            "record it with `bitnexus transfer` first."
+            for row in self._rows()
+            if row.line in self.matches.known and row.amount == lacking
+        )
         if table.options.closing_balance is None:
             others.append("To use another balance, pass `--balance none --closing-balance AMOUNT`.")
         if history.has_earlier or history.oldest:

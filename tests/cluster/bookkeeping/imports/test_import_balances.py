@@ -260,3 +260,89 @@ def test_notes_of_a_list_become_the_memo_only_on_request(bank):
     assert "`--memo Notes`" in bank.command(f"import {bank.file}", ExitCode.INPUT).stderr
     result = bank.command(f"import {bank.file} --ignore-columns Notes --json")
     assert "final warning" not in result.stdout
+
+
+CARD = "Date,Amount,Balance\n2026-03-02,45.10,345.10\n2026-03-04,12.00,357.10\n"
+CARD += "2026-03-05,4.00,361.10\n2026-03-26,-300.00,61.10"
+CHARGES = "Date,Amount\n2026-03-02,45.10\n2026-03-04,12.00\n2026-03-05,4.00"
+
+
+@pytest.mark.parametrize("text", [CARD, CHARGES], ids=["running balance", "no balance"])
+def test_first_import_asks_whether_positive_balances_are_debts(text, bank):
+    opening = f"--opening-from {bank.name}:other" if text == CARD else ""
+    assert "`--unsigned debit`" in bank.refuse(text, f"{opening} --closing-balance 61.10")
+    bank.load(text, f"{opening} --unsigned debit --closing-balance -61.10")
+    assert Decimal("-61.10") == bank.balance
+
+
+def test_balance_of_the_account_settles_the_direction(bank):
+    assert "`--unsigned credit`" in bank.refuse(CARD, f"--opening-from {bank.name}:other")
+    bank.deposit("300.00")
+    bank.load(CARD)
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_dated_totals_that_cancel_are_not_booked(step, bank):
+    rows = ["02,Pay,90.00", "03,Rent,-70.00", "04,Shop,-20.00", "31,Sisse,90.00", "31,Välja,-90.00"]
+    text = HEADER + "".join(f"2026-03-{row},EUR\n" for row in rows[::step])
+    offer = re.search("`(--balance-rows .*?)`", bank.refuse(text, "--closing-balance 0"))
+    assert "3 recorded" in bank.load(text, f"--closing-balance 0 {offer[1]}").stdout
+
+
+@pytest.mark.parametrize("total", ["20.00,120.00", "20.00,", ",100.00", "1120.00,1120.00"])
+def test_total_must_equal_a_sum_of_the_rows(total, bank):
+    text = "Date,Text,Debit,Credit,Balance\n2026-03-02,Shop,20.00,,980.00\n"
+    text += "2026-03-04,Client,,120.00,1100.00\n,Total,{},"
+    opening = f"--opening-from {bank.name}:other"
+    assert "row 4 has a total of -510.00" in bank.refuse(text.format("630.00,120.00"), opening)
+    bank.load(text.format(total), opening)
+
+
+def test_one_row_with_a_running_balance_opens_an_account(bank):
+    text, opening = "Date,Amount,Balance\n2026-03-02,-20.00,980.00", f"{bank.name}:other"
+    assert "`--opening-from ACCOUNT`" in bank.refuse(text)
+    with_fee = "Date,Amount,Charge,Balance\n2026-03-02,-20.00,1.50,978.50"
+    assert "`--fee COLUMN`" in bank.refuse(with_fee, f"--opening-from {opening}")
+    assert "nothing confirmed" in bank.load(text, f"--opening-from {opening}").stdout
+    assert Decimal("980.00") == bank.balance
+
+
+@pytest.mark.parametrize(("count", "offer"), [(1, "--where Currency=EUR`"), (3, "=USD`")])
+def test_advice_does_not_ignore_the_currency_of_the_amounts(count, offer, bank):
+    error = bank.refuse(HEADER + ROWS.replace("EUR", "USD", count), "--currency =EUR")
+    assert offer in error
+    assert "--ignore-columns" not in error
+
+
+def test_options_that_must_fail_are_not_offered(bank):
+    error = bank.refuse("Date,Minus,Plus\n2026-03-02,45.20,\n2026-03-05,,21.00")
+    assert ["--debit Minus --credit Plus"] == re.findall("`(--(?:debit|amount) [^C].*?)`", error)
+    assert "--amount none" not in bank.refuse("Date,Size\n2026-03-02,45.20")
+    assert "--date none" not in bank.refuse(f"{HEADER}{ROWS}Summary,Debits,5.00,EUR")
+
+
+def test_difference_names_a_skipped_or_a_known_row(bank):
+    error = bank.refuse(HEADER + ROWS, "--skip-rows 3 --closing-balance -210.50")
+    assert "Row 3 has that amount, but is listed in --skip-rows" in error
+    bank.load(HEADER + ROWS, "--closing-balance -210.50")
+    later = f"{HEADER}2026-03-09,Fuel,-60.50,EUR\n{TAX}"
+    assert "Row 2 is known" in bank.refuse(later, "--closing-balance -871.00")
+    bank.command(f"transfer {bank.name} {bank.name}:other 60.50 EUR --date 2026-03-09")
+    bank.load(later, "--closing-balance -871.00")
+
+
+def test_sums_have_the_decimals_of_the_currency(bank):
+    bank.name += ":new"
+    options = "--closing-balance -2.5 --currency =EUR --open-accounts"
+    output = bank.load("Date,Amount\n2026-03-02,-2.5", options).stdout
+    assert "money in: 0.00 EUR\nmoney out: 2.50 EUR\nclosing balance: -2.50 EUR" in output
+
+
+@pytest.mark.parametrize("option", ["--rest", "--similar skip"])
+def test_known_file_fails_while_the_account_lacks_its_opening_balance(option, bank):
+    text = STATED["rows"].format(ROWS + TAX)
+    bank.load(text, "--balance none --closing-balance -810.50")  # the reading of version 0.13
+    assert "The difference is 1000.00" in bank.refuse(text, option)
+    accounts = f"{bank.name}:other {bank.name}"
+    bank.command(f"transfer {accounts} 1000.00 EUR --memo 'Opening balance' --date 2026-03-02")
+    assert "matches the file" in bank.load(text, option).stdout

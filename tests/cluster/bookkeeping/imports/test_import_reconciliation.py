@@ -64,7 +64,7 @@ def test_import_ends_with_the_bookkeepers_figures(load, bank):
 
 
 def test_a_single_balance_confirms_only_rows_that_continue_the_account(load, bank):
-    assert "The difference is 1100.00" in load(JANUARY[1:], code=ExitCode.INPUT).stderr
+    assert "nothing confirmed the amounts" in load(JANUARY[1:]).stdout
     load(JANUARY)
     output = load(FEBRUARY[:1]).stdout
     assert "matches the file" in output
