@@ -1,10 +1,10 @@
 """Checks the balance column of a table against its amounts, separately for each account."""
 
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Iterable
-from dataclasses import dataclass, field
+from collections.abc import Hashable, Iterable, Iterator
 from decimal import Decimal
 from functools import reduce
+from itertools import compress, pairwise
 from typing import Final, NamedTuple
 
 from bitnexus.node.protocol.amounts import EXACT
@@ -33,135 +33,116 @@ class Movement(NamedTuple):
     balance: Decimal | None
 
 
-@dataclass(slots=True)
-class _Account:
-    balance: Decimal | None = None
-    amount: Decimal = Decimal(0)
-    """The amount in the most recent row that states a balance."""
-    between: Decimal = Decimal(0)
-    """The sum of the amounts in the rows after the most recent stated balance."""
-    ends: Counter[Decimal] = field(default_factory=Counter)
-    """Counts +1 for the balance after each row and -1 for the balance before it. Whatever the row
-    order, all balances cancel out except the opening and the closing balance."""
-    exact: dict[Decimal, Decimal] = field(default_factory=dict)
-    """The unrounded value of each key of `ends`."""
-    total: Decimal = Decimal(0)
-    first: tuple[Decimal, Decimal] | None = None
-    """The opening balance if the oldest row is first, and the closing balance if it is last."""
-    days: tuple[str, str] = ("", "")
-    """The dates of the first and the last row."""
+class BalanceCheck(NamedTuple):
+    """The running balance of rows that are sorted oldest first, newest first, or in any order."""
 
-
-class BalanceCheck:
-    """Checks the running balance of rows sorted oldest first, newest first, or in any order."""
-
-    def __init__(self) -> None:
-        self.steps = 0
-        """How many pairs of consecutive balances were compared."""
-        self._accounts: defaultdict[Hashable, _Account] = defaultdict(_Account)
-        self._has_gaps = False
-        self.related = 0
-        """How many of those pairs differ by the amounts between them, ignoring the sign."""
-        self._misses = [0, 0]
-        """The mismatch counts, assuming oldest-first and newest-first order respectively."""
-        self._first_miss: list[tuple[int, str] | None] = [None, None]
-
-    def add(
-        self,
-        row: int,
-        account_key: Hashable,
-        amount: Decimal,
-        balance: Decimal | None,
-        day: str | None = None,
-    ) -> None:
-        """Add the next row. `balance` is the balance after the row, if the row states it."""
-        account = self._accounts[account_key]
-        if balance is not None and account.first is None:
-            before = EXACT.subtract(balance, EXACT.add(account.total, amount))
-            account.first = before, EXACT.add(balance, account.total)
-        account.total = EXACT.add(account.total, amount)
-        account.days = account.days[0] or day or "", day or ""
-        if balance is None:
-            account.between = EXACT.add(account.between, amount)
-            self._has_gaps = True
-            return
-        for end, count in ((balance, 1), (EXACT.subtract(balance, amount), -1)):
-            key = rounded(end)
-            account.ends[key] += count
-            account.exact[key] = end
-            if not account.ends[key]:
-                del account.ends[key], account.exact[key]
-        if account.balance is not None:
-            self.steps += 1
-            change = EXACT.subtract(balance, account.balance)
-            forward = EXACT.add(account.between, amount)
-            backward = EXACT.minus(EXACT.add(account.between, account.amount))
-            sizes = rounded(forward.copy_abs()), rounded(backward.copy_abs())
-            self.related += bool(change) and rounded(change.copy_abs()) in sizes
-            for direction, expected in enumerate((forward, backward)):
-                if rounded(change) != rounded(expected):
-                    self._misses[direction] += 1
-                    computed = EXACT.add(account.balance, expected)
-                    detail = f"the balance is {balance:f}, but the amounts imply {computed:f}"
-                    detail += (
-                        f". The difference is {EXACT.subtract(computed, balance).copy_abs():f}"
-                    )
-                    self._first_miss[direction] = self._first_miss[direction] or (row, detail)
-        account.balance, account.amount, account.between = balance, amount, Decimal(0)
+    steps: int
+    """How many pairs of consecutive balances were compared."""
+    related: int
+    """How many of those pairs differ by the amounts between them, ignoring the sign."""
+    direction: int
+    """1 if the balances fit best with the oldest row first, -1 with it last, and else 0."""
+    is_ordered: bool
+    """True if the rows add up in file order or in reverse order."""
+    mismatch: tuple[int, str] | None
+    """The first row whose balance contradicts the amounts, and a description."""
+    periods: list[Period]
+    """The possible periods of one account whose rows add up, the likeliest first."""
 
     @property
     def is_unrelated(self) -> bool:
         """True if the balance never changes by a row's amount, even ignoring the sign."""
         return self.steps >= _UNRELATED_STEPS and not self.related
 
-    @property
-    def is_ordered(self) -> bool:
-        """True if the rows add up in file order or in reverse order."""
-        return 0 in self._misses
 
-    @property
-    def direction(self) -> int:
-        """1 if the balances fit best with the oldest row first, -1 with it last, and else 0."""
-        forward, backward = self._misses
-        return (forward < backward) - (backward < forward)
+class _Step(NamedTuple):
+    """The change from one stated balance to the next."""
 
-    def periods(self) -> list[Period]:
-        """Return the possible periods of a table of one account, the likeliest first."""
-        accounts = list(self._accounts.values())
-        if len(accounts) != 1 or (account := accounts[0]).first is None:
-            return []
-        assert account.balance is not None, "a row states a balance"
-        before_last = EXACT.subtract(account.balance, EXACT.add(account.amount, account.between))
-        both = (
-            Period(account.first[0], EXACT.add(account.balance, account.between)),
-            Period(before_last, account.first[1]),
-        )
-        ordered = [one for one, misses in zip(both, self._misses, strict=True) if not misses]
-        first_day, last_day = account.days
-        if first_day != last_day:
-            ordered = ordered[-1:] if first_day > last_day else ordered[:1]
-        ends = [account.exact[key] for key in sorted(account.ends, key=account.ends.__getitem__)]
-        return ordered or ([Period(ends[0], ends[-1])] if ends else [])
-
-    def mismatch(self) -> tuple[int, str] | None:
-        """Return the first row whose balance contradicts the amounts, and a description."""
-        is_chain = not self._has_gaps and all(
-            sum(map(abs, account.ends.values())) <= len(("opening", "closing"))
-            for account in self._accounts.values()
-        )
-        # With only two rows, a wrong order is indistinguishable from wrong signs.
-        if is_chain and self.steps > 1:
-            return None
-        return self._first_miss[self._misses.index(min(self._misses))]
+    row: int
+    before: Decimal
+    after: Decimal
+    change: Decimal
+    implied: tuple[Decimal, Decimal]
+    """The change that the amounts imply if the oldest row is first, and if it is last."""
 
 
 def check_running(rows: Iterable[Movement], *, is_per_user: bool = False) -> BalanceCheck:
     """Check the running balance of each currency, or of each user and currency."""
-    check = BalanceCheck()
+    accounts: defaultdict[Hashable, list[Movement]] = defaultdict(list)
     for row in rows:
-        key = (row.user, row.currency) if is_per_user else row.currency
-        check.add(row.row, key, row.amount, row.balance, row.day)
-    return check
+        accounts[(row.user, row.currency) if is_per_user else row.currency].append(row)
+    steps = sorted(step for own in accounts.values() for step in _steps(own))
+    related = sum(
+        rounded(step.change.copy_abs()) in {rounded(sum_.copy_abs()) for sum_ in step.implied}
+        for step in steps
+        if step.change
+    )
+    forward, backward = (
+        [step for step in steps if rounded(step.change) != rounded(step.implied[order])]
+        for order in (0, 1)
+    )
+    direction = (len(forward) < len(backward)) - (len(backward) < len(forward))
+    misses = backward if direction < 0 else forward
+    mismatch, periods = None, []
+    # With only two rows, a wrong order is indistinguishable from wrong signs.
+    if misses and not (len(steps) > 1 and all(map(_is_chain, accounts.values()))):
+        step = misses[0]
+        computed = EXACT.add(step.before, step.implied[direction < 0])
+        difference = EXACT.subtract(computed, step.after).copy_abs()
+        text = f"the balance is {step.after:f}, but the amounts imply {computed:f}"
+        mismatch = step.row, f"{text}. The difference is {difference:f}"
+    elif len(accounts) == 1:
+        (only,) = accounts.values()
+        periods = _periods(only, fits=(not forward, not backward))
+    return BalanceCheck(len(steps), related, direction, not misses, mismatch, periods)
+
+
+def _stated(rows: list[Movement]) -> list[tuple[int, Decimal]]:
+    """Return the position and the balance of each row that states a balance."""
+    return [(at, row.balance) for at, row in enumerate(rows) if row.balance is not None]
+
+
+def _steps(rows: list[Movement]) -> Iterator[_Step]:
+    for (start, before), (end, after) in pairwise(_stated(rows)):
+        implied = total_of(rows[start + 1 : end + 1]), EXACT.minus(total_of(rows[start:end]))
+        yield _Step(rows[end].row, before, after, EXACT.subtract(after, before), implied)
+
+
+def _loose_ends(rows: list[Movement]) -> list[Decimal]:
+    """Return the balances before and after the rows that no other row ends or starts with."""
+    counts: Counter[Decimal] = Counter()
+    exact = {}
+    for at, balance in _stated(rows):
+        for end, count in ((balance, 1), (EXACT.subtract(balance, rows[at].amount), -1)):
+            counts[key := rounded(end)] += count
+            exact[key] = end
+    return [exact[key] for key in (*(-counts).elements(), *counts.elements())]
+
+
+def _is_chain(rows: list[Movement]) -> bool:
+    """Return whether the rows add up in some order."""
+    return len(_stated(rows)) == len(rows) and len(_loose_ends(rows)) <= len(Period._fields)
+
+
+def _periods(rows: list[Movement], fits: tuple[bool, bool]) -> list[Period]:
+    """`fits` is whether the rows add up if the oldest row is first, and if it is last."""
+    if not (stated := _stated(rows)):
+        return []
+    if not any(fits):
+        return [Period(*ends)] if (ends := _loose_ends(rows)) else []
+    (first, top), (last, bottom) = stated[0], stated[-1]
+    forward = Period(
+        EXACT.subtract(top, total_of(rows[: first + 1])),
+        EXACT.add(bottom, total_of(rows[last + 1 :])),
+    )
+    backward = Period(
+        EXACT.subtract(bottom, total_of(rows[last:])), EXACT.add(top, total_of(rows[:first]))
+    )
+    periods = list(compress((forward, backward), fits))
+    first_day, last_day = next((row.day for row in rows if row.day), ""), rows[-1].day or ""
+    if first_day == last_day:
+        return periods
+    return periods[-1:] if first_day > last_day else periods[:1]
 
 
 def total_of(rows: Iterable[Movement]) -> Decimal:

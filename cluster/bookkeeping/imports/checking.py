@@ -107,10 +107,10 @@ def _check_running(layout: Layout, movements: list[Movement]) -> Balances:
     if "balance" not in layout.columns.roles:
         return Balances()
     check = check_running(movements)
-    if mismatch := check.mismatch():
+    if mismatch := check.mismatch:
         # A user column can name the account, or the counterparty of a single account.
         by_user = check_running(movements, is_per_user=True)
-        if 0 < check.steps <= 2 * by_user.steps and not by_user.mismatch():
+        if 0 < check.steps <= 2 * by_user.steps and not by_user.mismatch:
             return Balances(has_opening=by_user.related > 0, has_closing=True)
         row, detail = mismatch
         advice = " ".join(explain_signs(layout, movements, None)).removesuffix(".")
@@ -120,7 +120,7 @@ def _check_running(layout: Layout, movements: list[Movement]) -> Balances:
             advice = f"If it is not a balance, pass `--ignore-columns {layout.columns.word(at)}`"
         advice = advice or "Check the amounts, their signs and missing rows"
         return Balances(invalid_row=(row, f"{detail}. {advice}"), is_unrelated=is_unrelated)
-    if not (periods := check.periods()):  # The file has several currencies, or no balance.
+    if not (periods := check.periods):  # The file has several currencies, or no balance.
         return Balances(has_opening=check.related > 0, has_closing=check.related > 0)
     rows = [row for row in movements if row.amount or row.balance is not None]
     rows = rows[:: _order(movements, check.direction)]

@@ -63,7 +63,7 @@ def explain_signs(layout: Layout, rows: list[Movement], period: Period | None) -
             for row in rows
         ]
         if period is None:
-            return not check_running(changed).mismatch()
+            return not check_running(changed).mismatch
         return rounded(EXACT.add(period.opening, total_of(changed))) == rounded(period.closing)
 
     if fits({row.row for row in rows}):

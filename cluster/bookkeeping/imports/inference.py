@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from bitnexus.cluster.bookkeeping.imports import arithmetic
 from bitnexus.cluster.bookkeeping.imports.amounts import split_amount
 from bitnexus.cluster.bookkeeping.imports.arithmetic import MAX_COMPARED_COLUMNS, Numbers
-from bitnexus.cluster.bookkeeping.imports.balances import BalanceCheck
+from bitnexus.cluster.bookkeeping.imports.balances import BalanceCheck, Movement, check_running
 from bitnexus.cluster.bookkeeping.imports.columns import Columns
 from bitnexus.cluster.bookkeeping.imports.dates import DateColumn, split_date
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, QuestionError
@@ -187,14 +187,16 @@ def _find_balance(sample: Sample, options: FileOptions, dates: dict[int, list[st
 
 
 def _run(sample: Sample, balances: Numbers, fee_at: int | None) -> BalanceCheck:
-    check = BalanceCheck()
     fees: Numbers = sample.fees
     if fee_at is not None:
         sign = fee_sign(zip(sample.values, sample.numbers[fee_at], strict=True))
         fees = [fee and EXACT.multiply(fee, sign) for fee in sample.numbers[fee_at]]
-    for at, value in enumerate(sample.values[:HEAD_ROWS]):
-        check.add(at, sample.currencies[at], EXACT.subtract(value, fees[at] or 0), balances[at])
-    return check
+    return check_running(
+        Movement(
+            at, None, "", EXACT.subtract(value, fees[at] or 0), sample.currencies[at], balances[at]
+        )
+        for at, value in enumerate(sample.values[:HEAD_ROWS])
+    )
 
 
 def _is_related(sample: Sample, at: int, check: BalanceCheck) -> bool:
@@ -210,7 +212,7 @@ def _is_confirmed(
 ) -> bool:
     """Return whether the balances add up, and not only by running backwards in time."""
     columns = sample.columns
-    if not _is_related(sample, at, check) or check.mismatch():
+    if not _is_related(sample, at, check) or check.mismatch:
         return False
     is_named = "balance" in (columns.usual[at], *summary_labels([columns.names[at]]))
     if check.related == 1 and not is_named and at != columns.roles.get("balance"):
