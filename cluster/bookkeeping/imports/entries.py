@@ -5,7 +5,7 @@ batches. It uses the HTTP API's decoder, so it rejects exactly the input that a 
 """
 
 import os
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator
 from itertools import islice
 from typing import Any, BinaryIO, Final, NamedTuple
 from uuid import UUID
@@ -185,22 +185,6 @@ def batches(
             batch, size_bytes = [], 0
     if batch:
         yield batch
-
-
-def contents_without_ids(entries: Sequence[ImportEntry]) -> list[bytes] | None:
-    """Return the `content` of each entry, or None if any entry has an id."""
-    start = _ID.stop
-    contents = [one.raw[start:] for one in entries if one.raw[_ID] == _NO_ID]
-    return contents if len(contents) == len(entries) else None
-
-
-def with_ids(entries: Sequence[ImportEntry], ids: Iterable[bytes]) -> list[ImportEntry]:
-    """Apply `ImportEntry.with_id` to many entries."""
-    start, stop = _ID.start, _ID.stop
-    return [
-        ImportEntry(one.line, one.raw[:start] + identifier + one.raw[stop:])
-        for one, identifier in zip(entries, ids, strict=True)
-    ]
 
 
 def _no_ids(count: int) -> list[bytes]:

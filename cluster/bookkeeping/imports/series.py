@@ -7,12 +7,12 @@ starts with the same lines. `turn` counts the deliberate copies that `--again` m
 """
 
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import BinaryIO, Final
 
-from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry, contents_without_ids, with_ids
+from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry
 from bitnexus.node.protocol.input.operations import IMPORT_ROW_PREFIX
-from bitnexus.node.protocol.input.references import uuid8, uuid8s
+from bitnexus.node.protocol.input.references import uuid8
 
 _KEPT_BYTES: Final = 16
 """Each stored digest is truncated to the size of an id."""
@@ -24,106 +24,60 @@ class Series:
     def __init__(self, kept: BinaryIO) -> None:
         self.count = 0
         """How many transactions have no id of their own."""
-        self.has_own_ids = False
         self._digest = b""
         self._kept = kept
 
     def add(self, entries: Sequence[ImportEntry]) -> None:
         """Add the next transactions during the first pass."""
-        digests, self._digest = _digests(self._digest, entries)
-        self._kept.write(b"".join(digests))
-        self.count += len(digests)
-        self.has_own_ids |= len(digests) < len(entries)
+        for entry in entries:
+            hashed = entry.raw if entry.has_id else entry.content
+            self._digest = hashlib.sha256(self._digest + hashed).digest()
+            if not entry.has_id:
+                self._kept.write(self._digest[:_KEPT_BYTES])
+                self.count += 1
 
     def identifier(self, place: int, turn: int, *, is_alone: bool = False) -> bytes:
         """Return the id of the transaction at `place` among those without an id.
 
         If `is_alone` is true, return the id that the transaction would have if it ended the file.
         """
-        digest = self.digests(place, 1)
-        whole = b""
+        self._kept.seek(place * _KEPT_BYTES)
+        digest, whole = self._kept.read(_KEPT_BYTES), b""
         if place == 0:
-            whole = digest if is_alone else self._digest[:_KEPT_BYTES]
-        return _identifier(digest, turn, whole)
+            whole = digest if is_alone else self.whole()
+        return uuid8(hashlib.sha256(b"%d:" % turn + digest + whole).digest())
 
     def whole(self) -> bytes:
         """Return the digest of the whole file."""
         return self._digest[:_KEPT_BYTES]
 
-    def digests(self, first: int, count: int) -> bytes:
-        """Return the digests of consecutive transactions."""
-        self._kept.seek(first * _KEPT_BYTES)
-        return self._kept.read(count * _KEPT_BYTES)
-
-
-class Numbering:
-    """Assigns the ids for one import of a file, after the whole file was added to its series."""
-
-    def __init__(self, series: Series, turn: int, *, is_keyed: bool) -> None:
-        self._is_keyed = is_keyed
-        self._series = series
-        self._turn = turn
-        self._place = 0
-
-    def identify(self, entries: Sequence[ImportEntry]) -> Iterator[tuple[list[ImportEntry], bool]]:
-        """Yield groups of transactions with their ids, and whether the group must be sent alone.
+    def identify(
+        self, parts: Iterable[list[ImportEntry]], turn: int, *, is_keyed: bool
+    ) -> Iterator[tuple[list[ImportEntry], bool]]:
+        """Yield the added transactions in groups with their ids, and whether to send a group alone.
 
         The first and the last transaction with a derived id each form such a group.
         """
-        if not self._series.count:
-            yield list(entries), False
-            return
-        joined = self._series.digests(self._place, len(entries))
-        digests = [joined[at : at + _KEPT_BYTES] for at in range(0, len(joined), _KEPT_BYTES)]
-        is_inner = self._place > 0 and self._place + len(entries) < self._series.count
-        if is_inner and not self._is_keyed and not self._series.has_own_ids:
-            self._place += len(digests)
-            yield with_ids(entries, _identifiers(digests, self._turn)), False
-            return
-        following = iter(digests)
-        between: list[ImportEntry] = []
-        for entry in entries:
-            if entry.has_id:
-                between.append(entry)
-                continue
-            whole = b"" if self._place else self._series.whole()
-            identified = entry.with_id(_identifier(next(following), self._turn, whole))
-            if self._is_keyed:
-                identified = identified.with_key(series_key(identified.id_bytes))
-            if self._place in {0, self._series.count - 1}:
-                yield between, False
-                yield [identified], True
-                between = []
-            else:
-                between.append(identified)
-            self._place += 1
-        yield between, False
+        place = 0
+        for part in parts:
+            between: list[ImportEntry] = []
+            for entry in part:
+                if entry.has_id:
+                    between.append(entry)
+                    continue
+                identified = entry.with_id(self.identifier(place, turn))
+                if is_keyed:
+                    identified = identified.with_key(series_key(identified.id_bytes))
+                if place in {0, self.count - 1}:
+                    yield between, False
+                    yield [identified], True
+                    between = []
+                else:
+                    between.append(identified)
+                place += 1
+            yield between, False
 
 
 def series_key(identifier: bytes) -> str:
     """Return the idempotency key that a scoped token sends instead of a derived id."""
     return IMPORT_ROW_PREFIX + identifier.hex()
-
-
-def _digests(digest: bytes, entries: Sequence[ImportEntry]) -> tuple[list[bytes], bytes]:
-    """Return the running digest at each transaction without an id, and the final digest."""
-    digests, sha256 = [], hashlib.sha256
-    if (contents := contents_without_ids(entries)) is not None:  # the usual case, in bulk
-        return [(digest := sha256(digest + one).digest())[:_KEPT_BYTES] for one in contents], digest
-    for entry in entries:
-        if entry.has_id:
-            digest = sha256(digest + entry.raw).digest()
-        else:
-            digest = sha256(digest + entry.content).digest()
-            digests.append(digest[:_KEPT_BYTES])
-    return digests, digest
-
-
-def _identifier(digest: bytes, turn: int, whole: bytes) -> bytes:
-    return uuid8(hashlib.sha256(b"%d:" % turn + digest + whole).digest())
-
-
-def _identifiers(digests: Sequence[bytes], turn: int) -> list[bytes]:
-    """Apply `_identifier` to many transactions, none of which is the first of its file."""
-    prefix, sha256 = b"%d:" % turn, hashlib.sha256
-    return uuid8s([sha256(prefix + digest).digest() for digest in digests])

@@ -11,8 +11,6 @@ import msgspec
 
 _VERSION_8: Final = 0x80
 _VARIANT: Final = 0x80
-_WITH_VERSION: Final = bytes(byte & 0x0F | _VERSION_8 for byte in range(256))
-_WITH_VARIANT: Final = bytes(byte & 0x3F | _VARIANT for byte in range(256))
 
 
 def uuid8(digest: bytes) -> bytes:
@@ -21,15 +19,6 @@ def uuid8(digest: bytes) -> bytes:
     raw[6] = raw[6] & 0x0F | _VERSION_8
     raw[8] = raw[8] & 0x3F | _VARIANT
     return bytes(raw)
-
-
-def uuid8s(digests: list[bytes]) -> list[bytes]:
-    """Apply `uuid8` to many SHA-256 digests."""
-    raw = bytearray(b"".join(digests))
-    raw[6::32] = raw[6::32].translate(_WITH_VERSION)
-    raw[8::32] = raw[8::32].translate(_WITH_VARIANT)
-    joined = bytes(raw)
-    return [joined[at : at + 16] for at in range(0, len(joined), 32)]
 
 
 def is_uuid8(identifier: bytes) -> bool:
