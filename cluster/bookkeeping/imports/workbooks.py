@@ -3,6 +3,7 @@
 import shlex
 from bisect import bisect_right
 from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import date, datetime, time
 from decimal import Decimal
 from itertools import chain, repeat
@@ -34,10 +35,7 @@ def sheet_rows(stream: BinaryIO, name: str | None) -> RowSource:
     Raises:
         TableError: the workbook is damaged or exceeds a limit, or the sheet is ambiguous.
     """
-    scans = _checked_scans(stream)
-    try:
-        book = CalamineWorkbook.from_filelike(stream)
-        by_name = dict(zip(book.sheet_names, scans, strict=True))
+    with _opened(stream) as (book, by_name):
         visible = (one for one in book.sheets_metadata if one.visible == SheetVisibleEnum.Visible)
         filled = [one.name for one in visible if by_name[one.name].last_row > 1]
         if name is None and len(filled) == 1:
@@ -49,31 +47,29 @@ def sheet_rows(stream: BinaryIO, name: str | None) -> RowSource:
                 raise TableError("no sheet has rows")
             raise QuestionError(f"{problem}. Pass {choices}.", sheet=filled[0])
         sheet, scan = book.get_sheet_by_name(name, load_merged_cells=False), by_name[name]
-    except (CalamineError, ValueError) as error:
-        raise TableError(f"cannot be read as a workbook: {error}") from error
     return lambda: _rows(sheet, scan)
 
 
 def all_sheets(stream: BinaryIO) -> list[tuple[str, Iterator[Row]]]:
     """Return the name and the rows of every sheet. Raises TableError."""
-    scans = _checked_scans(stream)
-    try:
-        book = CalamineWorkbook.from_filelike(stream)
-        sheets = zip(book.sheet_names, scans, strict=True)
+    with _opened(stream) as (book, scans):
         return [
             (name, _rows(book.get_sheet_by_name(name, load_merged_cells=False), scan))
-            for name, scan in sheets
+            for name, scan in scans.items()
         ]
-    except (CalamineError, ValueError) as error:
-        raise TableError(f"cannot be read as a workbook: {error}") from error
 
 
-def _checked_scans(stream: BinaryIO) -> list[SheetScan]:
+@contextmanager
+def _opened(stream: BinaryIO) -> Iterator[tuple[CalamineWorkbook, dict[str, SheetScan]]]:
     scans = scan_workbook(stream)
     for number, scan in enumerate(scans, 1):
         _check_range(number, scan)
     stream.seek(0)
-    return scans
+    try:
+        book = CalamineWorkbook.from_filelike(stream)
+        yield book, dict(zip(book.sheet_names, scans, strict=True))
+    except (CalamineError, ValueError) as error:
+        raise TableError(f"cannot be read as a workbook: {error}") from error
 
 
 def _check_range(number: int, scan: SheetScan) -> None:

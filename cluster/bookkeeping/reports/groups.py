@@ -50,10 +50,7 @@ def totals_at(accounts: Iterable[Group], depth: int) -> list[Group]:
 
 def sums_by_currency(accounts: Iterable[Group]) -> list[Group]:
     """Return the sum of all accounts in each currency, as groups with an empty name."""
-    members: dict[str, list[Group]] = {}
-    for one in accounts:
-        members.setdefault(one.currency, []).append(one)
-    return [_sum("", members[currency], None) for currency in sorted(members)]
+    return totals_at(accounts, 0)
 
 
 def _sum(name: str, accounts: Sequence[Group], own: Group | None) -> Group:
