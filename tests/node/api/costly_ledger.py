@@ -240,14 +240,14 @@ def _write_cases(cluster_id):
         {"groups": [[{"transfer": HEAVY[0]}] * 4] * 4, "operations": []},
     ]
     conflicts = [SMALL | {"id": TAKEN[0]["id"]}] * most
-    batches = [HEAVY[:1] * 16, [wide(1)] * 16, [SMALL] * most, conflicts]
+    batches = [HEAVY[:1] * 16, [wide(1)] * 16, [SMALL] * most]
     tiny = [{"user_id": "c:", "kind": "k", "payload": 0}] * MAX_BATCH_TRANSACTIONS
     taken = [tiny[0] | {"user_id": USER, "key": "k" * 255}] * 1000
     change = SIGNERS | {"metadata": NOTES[0], "frozen": "debits", "closed": False}
     member = {"name": "other", "public_key": KEYS[0], "peer": _address(), "http": _address()}
     token = {"name": "t" * 63, "digest": KEYS[0], "may": ["record"], "strict_ids": True}
     token |= {"users": [f"{n:x}*" for n in range(2000)], "booking_days": 36_500}
-    token |= {"expires": "9999-01-01T00:00:00Z"}
+    token |= {"expires": "9999-01-01T00:00:00Z", "all_accounts": False}
     heavy = TEXTS | {"amount": "1", "metadata": PAYLOADS[0]}
 
     def cases(bodies, statuses=(200, 201)):
@@ -268,9 +268,10 @@ def _write_cases(cluster_id):
             Case(WIDE[0], body=change),
         ],
         "transfer": cases(transfers) + cases(declined, (409,)),
-        "transferBatch": cases(({"transfers": one} for one in batches), MAY_BE_REFUSED),
+        "transferBatch": cases(({"transfers": one} for one in batches), MAY_BE_REFUSED)
+        + cases([{"transfers": conflicts}], (409,)),
         "recordOperations": cases([*lists, listed("transfer", HEAVY * 8)], MAY_BE_REFUSED)
-        + cases(_reused_ids(), (*MAY_BE_REFUSED, 409, 422)),
+        + cases(_reused_ids(), (*MAY_BE_REFUSED, 409, 422, 503)),  # 503 if partly recorded
         "captureHold": parts(final=False),
         "voidHold": parts(),
         "increaseHold": parts(**HOLD),
