@@ -4,6 +4,7 @@ import pytest
 
 from bitnexus.cluster.simulation.walks.chains import member_id, transaction
 from bitnexus.cluster.simulation.walks.delivery import SECOND_US
+from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.membership.changes import ChangeError, ChangeKind
 from bitnexus.consensus.messages import StateReply, StateRequest, VoteReply, VoteRequest
 from bitnexus.consensus.ready import Role
@@ -38,6 +39,14 @@ def test_unconfirmed_member_helps_no_majority():
     network.crash("a")
     network.start("c")
     assert not network.run(LONG_US, lambda: network.leader)
+
+
+def test_member_that_has_halted_during_its_start_can_be_unconfirmed():
+    member = led_network()["b"]
+    member.halt(AlarmCode.CORRUPT.alarm("the deferred audit has failed"))
+    member.require_confirmation()
+    assert member.is_silent
+    assert not member.may_join_voters
 
 
 def test_unconfirmed_member_neither_takes_over_nor_permits_a_removal():
