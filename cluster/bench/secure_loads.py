@@ -19,7 +19,7 @@ from bitnexus.cluster.bench.processes import cpu_s
 from bitnexus.cluster.bench.stage import BATCH, Stage
 from bitnexus.cluster.new.authority import Authority
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.config import NODE_FILE
+from bitnexus.node.config import NODE_FILE, TOKENS_REQUIRED_FILE
 from bitnexus.node.index.date_handle import MIN_CHAIN_BYTES
 from bitnexus.node.keys.access import add_client
 from bitnexus.node.protocol.rights import Right
@@ -204,4 +204,5 @@ async def _restart(stage: Stage, configurations: Mapping[Path, str]) -> None:
     await asyncio.gather(*map(stage.cluster.stop_node, stage.urls))
     for file, text in configurations.items():
         file.write_text(text)
+        file.with_name(TOKENS_REQUIRED_FILE).unlink(missing_ok=True)
     await asyncio.gather(*map(stage.cluster.start_node, stage.urls))

@@ -302,7 +302,7 @@ EXEMPT: Final = {
         "* /api/v1/cluster/members*", "POST /api/v1/cluster/*", "Ledger.*_member", "Ledger.members",
         "Ledger.transfer_leadership", "Ledger.upgrade_chain", "Ledger.set_recovery_key", "Ledger.confirm_clock",
         "bitnexus member *", "bitnexus transfer-leadership", "bitnexus kubernetes *",
-        "bitnexus cluster upgrade", "bitnexus cluster confirm-clock", "bitnexus cluster recovery-key",
+        "bitnexus cluster upgrade", "bitnexus cluster confirm-clock", "bitnexus cluster recovery-key", "bitnexus node confirm",
     ],
     "makes the same request as a job": [
         "POST /api/v1/ledger/period-locks", "Ledger.*_page", "Ledger.cluster", "Ledger.consistency", "Ledger.lock_period",

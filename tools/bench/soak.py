@@ -40,7 +40,7 @@ from bitnexus.node.client.errors import LedgerClientError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import NODE_FILE
 from bitnexus.node.proofs.policy import Policy
-from bitnexus.node.recovery import repository
+from bitnexus.node.recovery.copies import backup_process
 from tools.bench.careless import CarelessClient
 from tools.bench.soak_verdict import find_growth
 
@@ -162,7 +162,7 @@ class _Soak:
         peak_mib, end = 0.0, time.monotonic() + seconds
         while time.monotonic() < end:
             for pid in self._stage.all_processes():
-                if runs_module(pid, repository.__name__):
+                if runs_module(pid, backup_process.__name__):
                     peak_mib = max(peak_mib, own_memory_mib([pid]))
             await asyncio.sleep(_BACKUP_POLL_S)
         return peak_mib
