@@ -327,7 +327,10 @@ def balance(
     trust: TrustOptions,
     nodes: ClientOptions,
 ) -> None:
-    """Show an account's balance, now or in the past. --proof defaults to --by time."""
+    """Show an account's balance, now or in the past.
+
+    With --proof, the default is --by time.
+    """
     known, policy = read_trust(trust, proof, short=short)
     if proof is not None:
         by = past.by if short is None else proof_basis(past.by, past.at, short=short)
