@@ -49,6 +49,25 @@ def test_member_that_has_halted_during_its_start_can_be_unconfirmed():
     assert not member.may_join_voters
 
 
+def test_waiver_lets_a_member_complete_a_majority():
+    network, _ = forgotten_payment()
+    network.run(LONG_US)
+    assert network.leader is None
+    with network.event("b") as member:
+        member.waive_confirmation()
+    assert network.run(LONG_US, lambda: network.leader)
+
+
+def test_waiver_lets_a_sole_voter_campaign_at_once():
+    network = led_network(1)
+    restore(network, "a", copy_of(network, "a"))
+    network.run(LONG_US)
+    assert network.leader is None
+    with network.event("a") as member:
+        member.waive_confirmation()
+    assert network.run(member.config.election_min_us // 2, lambda: network.leader)
+
+
 def test_unconfirmed_member_neither_takes_over_nor_permits_a_removal():
     network = led_network()
     restore(network, "b", copy_of(network, "b"))

@@ -364,3 +364,14 @@ def test_only_the_leader_seals():
     network = led_network()
     with pytest.raises(AssertionError, match="only the leader seals"):
         network["b"].propose([transaction(1)])
+
+
+def test_has_timed_out_reports_only_silent_peers():
+    network = led_network()
+    leader, follower = network["a"], network["b"]
+    late_us = network.now_us + 10 * leader.config.election_max_us
+    assert not leader.has_timed_out(network.now_us)
+    assert not leader.has_timed_out(leader.leadership.next_heartbeat_us)
+    assert leader.has_timed_out(late_us)
+    assert not follower.has_timed_out(network.now_us)
+    assert follower.has_timed_out(late_us)
