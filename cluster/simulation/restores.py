@@ -73,7 +73,7 @@ class Restores:
         """Begin the fault, and return the function that ends it. Raises SkippedError."""
         if world.scenario.plan:
             raise SkippedError("a scenario's faults could change the members or damage the disks")
-        if self._is_active or any(one.is_unconfirmed for one in self._markers.values()):
+        if self._is_active or any(markers.is_unconfirmed for markers in self._markers.values()):
             raise SkippedError("an earlier restore is not confirmed yet")
         if (leader := find_leader(world)) is None:
             raise SkippedError("there is no leader")
@@ -93,7 +93,7 @@ class Restores:
     ) -> None:
         world, machines = self._world, self._world.machines
         last = world.watch.committed[-1]
-        used = sorted(frozenset.intersection(*(one.markers.used for one in images.values())))
+        used = sorted(frozenset.intersection(*(image.markers.used for image in images.values())))
         is_lost = all(last not in image.blocks for image in images.values())
         victim, *others = sorted(
             random.sample(machines, len(machines)), key=lambda machine: machine is lagging
@@ -110,7 +110,9 @@ class Restores:
             images = {machine: images[machine] for machine in older}
             text = victim.name
         else:
-            images |= {one: self._image(one) for one in machines if one not in older}
+            images |= {
+                machine: self._image(machine) for machine in machines if machine not in older
+            }
             self._copies.setdefault(random.choice(COPY_SETTINGS), SimulatedCopy())
             text = "a move of all nodes"
         world.trace.fault(world.queue.now_us, KIND, text)

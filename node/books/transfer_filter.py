@@ -85,7 +85,7 @@ async def _searched_postings(recorded: Recorded, related: DecisionSet) -> Sequen
         return terms.options.postings
     postings = original.decision.postings
     if terms.amount is not None:
-        return [Posting(one.account, terms.amount, one.currency) for one in postings]
+        return [Posting(posting.account, terms.amount, posting.currency) for posting in postings]
     return postings if isinstance(terms, Capture | Reverse) else ()
 
 

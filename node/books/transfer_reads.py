@@ -375,7 +375,7 @@ class TransferReader:
         last, own_path = line[-1], tuple(map(place_of, line[1:]))
         is_omitted = len(line) > 1 and search.omits(last)
         if not skipped:
-            is_itemized = any(one.decision.itemized is not None for one in line[1:])
+            is_itemized = any(step.decision.itemized is not None for step in line[1:])
             key = SearchKey(
                 place, len(line), own_path if is_itemized or search.all_follow_ups else ()
             )

@@ -292,7 +292,7 @@ class AccountMethods(ListMethods, WritingNode):
             pause = partial(asyncio.sleep, 0)
             run = await DryRun.begin(self, pause, timeout_s=timeout_s)
             for item in items_of(drafts):
-                decided += await run.decide([one.raw for one in item])
+                decided += await run.decide([draft.raw for draft in item])
         else:
             decided += await self._record(drafts, "operations", timeout_s, is_atomic=is_atomic)
         results: list[AnyResult | RefusedError] = []

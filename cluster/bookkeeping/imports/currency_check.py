@@ -63,7 +63,9 @@ class CurrencyCheck:
                 own_cells[stated.column].add(stated.cell)
         if not foreign:
             return
-        findings = dict.fromkeys(f"{one.source} gives the currency {one.code}" for one in foreign)
+        findings = dict.fromkeys(
+            f"{stated.source} gives the currency {stated.code}" for stated in foreign
+        )
         text = f"{', '.join(islice(findings, _SHOWN))}, but the rows are read as {booked}. "
         text += "Such rows need an account in their currency."
         places = sorted({stated.column for stated in foreign if stated.column is not None})

@@ -45,17 +45,20 @@ def read_statement(
             found = StatementFile([], [], table := open_table(stream, file.name, options))
             if not table.columns.has_amount:
                 raise TableError("no column contains the amount. Pass `--amount COLUMN`")
-            for one in table.read():
-                if isinstance(one, Record):
-                    fields = staged_record(table, one).payload | {"line": one.row, "fee": one.fee}
+            for item in table.read():
+                if isinstance(item, Record):
+                    fields = staged_record(table, item).payload | {
+                        "line": item.row,
+                        "fee": item.fee,
+                    }
                     if (row := msgspec.convert(fields, Row)).amount:
                         found.rows.append(row)
                     else:
-                        found.skipped.append(Skipped(one.row, "the amount is zero"))
-                elif isinstance(one, Skipped):
-                    found.skipped.append(one)
+                        found.skipped.append(Skipped(item.row, "the amount is zero"))
+                elif isinstance(item, Skipped):
+                    found.skipped.append(item)
                 elif len(faults) <= SHOWN_FAULTS:
-                    faults.append(one)
+                    faults.append(item)
     if faults:
         ImportReport(file, "row", as_json=as_json).refuse(
             faults, ExitCode.INPUT, other_questions(table)

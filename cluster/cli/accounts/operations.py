@@ -152,7 +152,7 @@ def print_results(
         print_table(headers, rows)
         if is_dry_run:
             print_line("This was a dry run. Nothing was recorded.")
-    if failures := [one for one in results if isinstance(one, Exception)]:
+    if failures := [result for result in results if isinstance(result, Exception)]:
         raise batch_error(failures, len(results))
     if declined := sum(getattr(one, "reason", None) is not None for one in results):
         detail = f"declined: {declined} of {counted(len(results), 'operation')}"

@@ -159,9 +159,10 @@ class StatusSnapshot:
         if (verdict := self._verdict()) is None:
             return line
         absent = [
-            one
-            for one in best.members
-            if one.name not in self.own and not isinstance(self._error(one.http), NotContactedError)
+            member
+            for member in best.members
+            if member.name not in self.own
+            and not isinstance(self._error(member.http), NotContactedError)
         ]
         if absent and verdict.state == "healthy":
             if all(isinstance(self._error(one.http), NotReadyError) for one in absent):
