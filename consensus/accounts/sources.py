@@ -29,8 +29,7 @@ def parties(draw: Draw, books: Books) -> Changes:
 def shares(draw: Draw, accounts: Sequence[AccountState]) -> Changes:
     """Return the change of each account. `accounts` are the sources, and then the target."""
     *sources, target = accounts
-    coarsest = min(accounts, key=lambda account: account.decimals)
-    step = {account.name: 10 ** (account.decimals - coarsest.decimals) for account in accounts}
+    coarsest, step = _step_sizes(accounts)
     at_least = 1 if draw.at_least is None else checks.units_of(draw.at_least, coarsest)
     up_to = None if draw.up_to is None else checks.units_of(draw.up_to, coarsest)
 
@@ -47,8 +46,31 @@ def shares(draw: Draw, accounts: Sequence[AccountState]) -> Changes:
     limits = [limit for limit in (up_to, supply, room) if limit is not None]
     if not limits:
         raise Declined(DeclineReason.UNBOUNDED)
+    return _divide(min(limits), accounts, supplies, step)
 
-    total = needed = min(limits)
+
+def forced_shares(amount: str, accounts: Sequence[AccountState]) -> Changes:
+    """Return the changes like `shares`, except that the last source gives what the others lack."""
+    coarsest, step = _step_sizes(accounts)
+    supplies = [
+        _steps(source.available, source.floor, step[source.name]) for source in accounts[:-2]
+    ]
+    return _divide(checks.units_of(amount, coarsest), accounts, [*supplies, None], step)
+
+
+def _step_sizes(accounts: Sequence[AccountState]) -> tuple[AccountState, dict[str, int]]:
+    """Return the account with the fewest decimals, and the units of a step in each account."""
+    coarsest = min(accounts, key=lambda account: account.decimals)
+    step = {account.name: 10 ** (account.decimals - coarsest.decimals) for account in accounts}
+    return coarsest, step
+
+
+def _divide(
+    total: int, accounts: Sequence[AccountState], supplies: list[int | None], step: dict[str, int]
+) -> Changes:
+    """Take `total` steps from the sources in order, and from each source at most its supply."""
+    *sources, target = accounts
+    needed = total
     changes = []
     for source, limit in zip(sources, supplies, strict=True):
         share = needed if limit is None else min(needed, limit)

@@ -76,7 +76,7 @@ async def test_an_upgrade_goes_only_to_the_given_format(tmp_path):
         for to, reason, detail in (
             (2, ChangeRefusal.INVALID, "has format 3, and cannot return to format 2"),
             (4, ChangeRefusal.FORMAT_NOT_ACCEPTED, "node2 accepts only format 3"),
-            (5, ChangeRefusal.INVALID, "format 5 is unknown"),
+            (6, ChangeRefusal.INVALID, "format 6 is unknown"),
         ):
             with pytest.raises(ChangeError, match=detail) as caught:
                 await node.administration.upgrade(to=to, timeout_s=TIMEOUT_S)
@@ -172,7 +172,7 @@ async def test_a_joiner_that_rejects_the_format_is_reported_until_it_accepts(tmp
         assert member.public_key not in voters(leader)
 
         await cluster.stop("late")
-        configure(cluster, "late", max_chain_format=4)
+        configure(cluster, "late", max_chain_format=MAX_CHAIN_FORMAT)
         await cluster.start("late")
         await until(lambda: member.public_key in voters(leader) and not leader.alarms)
 

@@ -31,7 +31,7 @@ def test_holds_survive_a_glitch_and_a_restart_until_the_step_is_confirmed(tmp_pa
             receipt = ledger.record_transaction(user_id="ada", kind="note", payload=1)
             return datetime.fromisoformat(receipt.timestamp).timestamp() - time.time()
 
-        block_until(lambda: ledger.cluster().chain_format == 4)
+        block_until(lambda: ledger.cluster().chain_format == 5)
         ledger.open_account("bank", currency="EUR", floor=None)
         ledger.open_account("shop", currency="EUR")
         hold = ledger.transfer("bank", "shop", "5", "EUR", hold_s=3_600)

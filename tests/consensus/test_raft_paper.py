@@ -92,7 +92,7 @@ def test_higher_term_in_a_vote_request_is_taken_over():
                 saved_index=0,
                 is_disk_full=False,
                 wall_us=0,
-                max_chain_format=4,
+                max_chain_format=5,
             ),
         ),
         (
@@ -104,7 +104,7 @@ def test_higher_term_in_a_vote_request_is_taken_over():
                 saved_index=0,
                 is_disk_full=False,
                 wall_us=0,
-                max_chain_format=4,
+                max_chain_format=5,
             ),
         ),
         (
@@ -344,7 +344,7 @@ def test_candidate_rejects_a_leader_with_a_stale_term():
     network.step("a", "b", append_of([], 0, term=0))
     assert network.role("a") is Role.CANDIDATE
     assert [
-        HeartbeatReply(1, 0, 0, 0, is_disk_full=False, wall_us=0, max_chain_format=4)
+        HeartbeatReply(1, 0, 0, 0, is_disk_full=False, wall_us=0, max_chain_format=5)
     ] == network.sent("a", "b")
 
 

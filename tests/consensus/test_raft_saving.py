@@ -75,7 +75,7 @@ def test_heartbeats_are_answered_while_blocks_are_saved():
     network.deliver("a", "b")
     network.step("b", "a", Heartbeat(1, commit_index=1, round=2, fetch_through=0))
     expected = HeartbeatReply(
-        1, round=2, last_index=2, saved_index=1, is_disk_full=False, wall_us=0, max_chain_format=4
+        1, round=2, last_index=2, saved_index=1, is_disk_full=False, wall_us=0, max_chain_format=5
     )
     assert [expected] == network.sent("b", "a", HeartbeatReply)
 
@@ -90,11 +90,11 @@ def test_answers_to_heartbeats_do_not_pile_up():
     network.finish_saves()
     replies = network.sent("a", "b")
     assert [
-        HeartbeatReply(2, 99, 0, 0, is_disk_full=False, wall_us=0, max_chain_format=4),
+        HeartbeatReply(2, 99, 0, 0, is_disk_full=False, wall_us=0, max_chain_format=5),
         AppendReply(2, match_index=0),
     ] == replies
     assert [
-        HeartbeatReply(2, 0, 0, 0, is_disk_full=False, wall_us=0, max_chain_format=4)
+        HeartbeatReply(2, 0, 0, 0, is_disk_full=False, wall_us=0, max_chain_format=5)
     ] == network.sent("a", "c")
 
 

@@ -42,7 +42,7 @@ def switched_chain():
 @pytest.mark.parametrize("what", list(What))
 def test_an_export_states_the_amounts_and_is_verified(books, tmp_path, what):
     export_blocks(books.blocks, file := tmp_path / "export.jsonl", what)
-    assert "bitnexus-export/4" == proof_format(file)
+    assert "bitnexus-export/5" == proof_format(file)
     assert (
         books.blocks[-1].hash
         == audit_export(file, cluster_id=books.blocks[0].hash).tally.block_hash
@@ -57,8 +57,8 @@ def test_an_export_states_the_amounts_and_is_verified(books, tmp_path, what):
     (shop,) = decisions[-3]["results"]
     assert ("400.00", "debits") == (shop["ceiling"], shop["frozen"])
     proof = proof_path(file)
-    proof.write_bytes(proof.read_bytes().replace(b"export/4", b"export/3"))
-    with pytest.raises(ExportFaultError, match="cannot hold a format switch to 4"):
+    proof.write_bytes(proof.read_bytes().replace(b"export/5", b"export/4"))
+    with pytest.raises(ExportFaultError, match="cannot hold a format switch to 5"):
         audit_export(file, cluster_id=books.blocks[0].hash)
 
 

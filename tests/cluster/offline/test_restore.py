@@ -166,7 +166,7 @@ def test_invalid_block_is_named(tmp_path, backup, database, change):
 @pytest.mark.parametrize(
     ("key", "value", "words"),
     [
-        ("format", 5, "backup format 5 is not supported (at most 4)"),
+        ("format", 6, "backup format 6 is not supported (at most 5)"),
         ("through", BLOCKS - 1, "does not match its manifest"),
         ("hash", "00" * 32, "does not match its manifest"),
         ("cluster_id", "00" * 32, "does not match its manifest"),

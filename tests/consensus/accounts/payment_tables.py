@@ -29,7 +29,7 @@ START = """
 """
 OPTIONS = {
     *("amount", "at", "at_least", "by", "ceiling", "closed", "currency", "date", "decimals"),
-    *("final", "floor", "frozen", "hold_s", "if", "keys", "until", "up_to"),
+    *("final", "floor", "force", "frozen", "hold_s", "if", "keys", "until", "up_to"),
 }
 FOLLOW_UPS = {"void": terms.Void, "reverse": terms.Reverse, "increase": terms.Increase}
 
@@ -46,18 +46,20 @@ def build(request, default_name=""):
     pairs = [word.split("=") for word in words if "=" in word]
     given = {key: None if text == "none" else text for key, text in pairs if key in OPTIONS}
     lines = [(key, *f"{text}:EUR".split(":")[:2]) for key, text in pairs if key not in OPTIONS]
-    until = {"valid_until_us": int(given["until"]) * 1_000_000} if "until" in given else {}
+    shared = {"force": "force" in given}
+    if "until" in given:
+        shared["valid_until_us"] = int(given["until"]) * 1_000_000
     if action in {"open", "update"}:
-        wanted, scope = account_terms(action, given, until), values[0]
+        wanted, scope = account_terms(action, given, shared), values[0]
     else:
-        wanted = movement(action, values, tuple(Posting(*line) for line in lines), given, until)
+        wanted = movement(action, values, tuple(Posting(*line) for line in lines), given, shared)
         scope = scope_of(wanted)
     return encode_operation(wanted, operation_id=id_of(name or default_name), user_id=scope), given
 
 
-def account_terms(action, given, until):
+def account_terms(action, given, shared):
     options = Options(
-        ceiling=given.get("ceiling", UNSET), frozen=given.get("frozen", UNSET), **until
+        ceiling=given.get("ceiling", UNSET), frozen=given.get("frozen", UNSET), **shared
     )
     keys = tuple(sorted(map(key_of, given.get("keys", ""))))
     signers = terms.Signers(1, keys) if keys else None
@@ -68,11 +70,11 @@ def account_terms(action, given, until):
     return terms.Update("floor" in given, given.get("floor"), closed, signers, options)
 
 
-def movement(action, values, postings, given, until):
+def movement(action, values, postings, given, shared):
     hold_s = int(given["hold_s"]) if "hold_s" in given else None
     amount, date = given.get("amount"), given.get("date")
     if action == "lock":
-        return terms.LockPeriod(None if values == ["none"] else values[0], Options(**until))
+        return terms.LockPeriod(None if values == ["none"] else values[0], Options(**shared))
     if action in {"post", "draw"}:
         draw = None
         if action == "draw":
@@ -80,13 +82,13 @@ def movement(action, values, postings, given, until):
             draw = terms.Draw(tuple(values[0].split(",")), values[1], "EUR", *bounds)
         ranges = [[part or None for part in given["if"].split(":")]] if "if" in given else []
         conditions = tuple(terms.AvailableRange(*one) for one in ranges)
-        options = Options(draw=draw, if_available=conditions, **until)
+        options = Options(draw=draw, if_available=conditions, **shared)
         return terms.TransferTerms(postings=postings, hold_s=hold_s, date=date, options=options)
     original = id_of(values[0])
     if action == "capture":
-        options = Options(postings=postings, final="final" not in given, **until)
+        options = Options(postings=postings, final="final" not in given, **shared)
         return terms.Capture(original=original, amount=amount, date=date, options=options)
-    options = Options(postings=postings, amount=amount, hold_s=hold_s, **until)
+    options = Options(postings=postings, amount=amount, hold_s=hold_s, **shared)
     return FOLLOW_UPS[action](original=original, date=date, options=options)
 
 
