@@ -46,15 +46,12 @@ SUITES: Final = {
 """The suite of each path. A suite runs its paths in this order, so the longest files come first."""
 
 VIEW_TWINS: Final = (
-    "tests/node/api/messages/test_fast_responses.py",
-    "tests/node/books/test_entry_pages.py",
     "tests/storage/postgres/test_entries_page.py",
     "tests/storage/postgres/test_view_twins.py",
 )
 """Compare the functions of `node/books/account_views.py` with their twins in C and SQL."""
 OTHER_TWINS: Final = (
     "tests/cluster/offline/test_copies_of_authors.py::test_postgres_returns_each_author",
-    "tests/node/api/decoding/test_fast_decoder.py",
     "tests/storage/postgres/test_search_sql.py::test_id_to_uuid_equals_the_python_function",
 )
 """The remaining comparisons of twins that the default tests do not reach through a directory."""

@@ -26,7 +26,7 @@ from bitnexus.consensus.accounts.results import (
 )
 from bitnexus.consensus.block import Block
 from bitnexus.consensus.decisions import decode_stored
-from bitnexus.node.books.account_views import Original, Recorded, is_hold
+from bitnexus.node.books.account_views import Original, Recorded, is_hold, released_by
 from bitnexus.node.books.all_follow_ups import AllFollowUps
 from bitnexus.node.books.decision_reads import (
     READ_AHEAD_BYTES,
@@ -347,6 +347,17 @@ class DecisionSet:
         for one in peers:
             self._by_place[place_of(one)] = self._by_id[one.receipt.id] = one
             self._peers[one.receipt.id] = peers
+
+
+def with_known_original(follow_up: Recorded, stored_original: bytes) -> Recorded | None:
+    """Complete an accepted follow-up, or return None if `with_original` must read more."""
+    if _before_capture(follow_up) is not None and _ends_transfer(follow_up):
+        return None
+    original = decode_decision(stored_original)
+    if not isinstance(terms := original.operation.terms, TransferTerms):
+        return None  # a reversed capture inherits the texts of its hold
+    released = released_by(original, follow_up.decision, None)
+    return replace(follow_up, original=Original(terms.memo, terms.reference, released))
 
 
 def changeable_id(decision: Decision) -> bytes | None:

@@ -76,10 +76,7 @@ class ReadBudget:
 
     def encode(self, item: object) -> Any:  # noqa: ANN401 - takes the item's place in a response
         """Return an item of the response as `msgspec.Raw` JSON, and count its size."""
-        return self.add(encode_exact(item))
-
-    def add(self, json: bytes) -> msgspec.Raw:
-        """Return an item of the response that is already encoded, and count its size."""
+        json = encode_exact(item)
         self._returned_bytes += len(json)
         return msgspec.Raw(json)
 

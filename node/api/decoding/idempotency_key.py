@@ -25,7 +25,7 @@ import msgspec
 
 from bitnexus.consensus.block import TRANSACTION_ID_BYTES
 from bitnexus.consensus.transaction import decode_transaction, transaction_id
-from bitnexus.node.api.decoding.fast_decoder import Requested
+from bitnexus.node.api.decoding.operation_decoder import Requested
 from bitnexus.node.api.decoding.transaction_decoder import SubmitBody, read_submission
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error
 from bitnexus.node.keys.access import ApiClient, Users

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from bitnexus.consensus.accounts.signatures import verify_signatures
 from bitnexus.consensus.payload import InvalidTransactionError
-from bitnexus.node.api.decoding.fast_decoder import Requested
+from bitnexus.node.api.decoding.operation_decoder import Requested
 from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error, full_problem
 from bitnexus.node.api.messages.query import IntParam, Query

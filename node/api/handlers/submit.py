@@ -6,7 +6,6 @@ from typing import Final, TypeGuard
 
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.node.api.access.authorization import require_own_ids, require_users
-from bitnexus.node.api.decoding.fast_decoder import Requested
 from bitnexus.node.api.decoding.idempotency_key import (
     IDEMPOTENCY_KEY,
     check_claims,
@@ -15,6 +14,7 @@ from bitnexus.node.api.decoding.idempotency_key import (
     read_key,
     read_with_key,
 )
+from bitnexus.node.api.decoding.operation_decoder import Requested
 from bitnexus.node.api.decoding.transaction_decoder import read_plain_singles, read_submission
 from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
 from bitnexus.node.api.handlers.pipeline import (

@@ -151,7 +151,7 @@ def decision_item(recorded: Recorded, scope: Scope) -> BlockItem:
     """Convert a decision. A transfer shows only the balances in `scope`."""
     decision, author = recorded.decision, author_shown(recorded.decision, scope)
     if decision.status is not None:
-        return BlockItem("transfers", transfer_view(recorded, scope))
+        return BlockItem("transfers", transfer_view(recorded, scope, None, str))
     if (record := decision.record) is not None:
         return BlockItem("transactions", recorded_transaction(record, signers_of(decision), author))
     for state in decision.accounts:

@@ -22,7 +22,6 @@ from bitnexus.consensus.transaction import (
     TOKEN_KIND,
 )
 from bitnexus.node.api.decoding.idempotency_key import CLAIM_RECORD
-from bitnexus.node.api.messages.fast_responses import posted_bodies
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.messages.query import TextParam
 from bitnexus.node.api.messages.reply import encode_json
@@ -34,9 +33,9 @@ from bitnexus.node.books.decision_sets import DecisionSet, decided_positions
 from bitnexus.node.keys.access import Users
 from bitnexus.node.protocol.account_types import Account, GroupPlace, encode_exact
 from bitnexus.node.protocol.input.uuid7 import uuid_text
-from bitnexus.node.protocol.outcomes import Decided, HistoryRow, NodeReceipt
+from bitnexus.node.protocol.outcomes import HistoryRow
 from bitnexus.node.protocol.shapes import FilteredBlock
-from bitnexus.storage.index.recent import Place, id_of
+from bitnexus.storage.index.recent import Place
 
 type BlockRows = AsyncIterator[tuple[Place, Recorded, DecisionSet]]
 """The decisions of several blocks, in the order of the chain."""
@@ -233,30 +232,21 @@ def encode_rows(block: Block) -> list[EncodedTransaction]:
     return rows
 
 
-def encode_simple(block: Block) -> list[bytes | None]:
-    """Return the JSON of each decision that is a simple transfer or hold, and None for the rest."""
-    index, block_hash, time_us, outcomes = block.index, block.hash, block.timestamp_us, []
-    for position in decided_positions(block):
-        raw = block.transactions[position]
-        outcomes.append(Decided(NodeReceipt(id_of(raw), index, position, block_hash, time_us), raw))
-    return posted_bodies(outcomes, scope=None)
-
-
 async def encode_decisions(
-    simple: Sequence[bytes | None], books: AccountReader, decided: BlockRows
+    block: Block, books: AccountReader, decided: BlockRows
 ) -> list[EncodedDecision]:
     """Encode a block's transfers, changed accounts and locks, which are next in `decided`."""
     decisions = []
-    for data in simple:
+    for _ in decided_positions(block):
         _place, row, related = await anext(decided)
         recorded = await related.with_original(row, in_page=False)
-        field, value = ("transfers", None) if data else decision_item(recorded, scope=None)
+        field, value = decision_item(recorded, scope=None)
         if field in _DECISION_LISTS:
             parties, kind = (
                 await books.transfers.parties(recorded.decision, related),
                 kind_shown(recorded.decision),
             )
-            text = data or _encode_item(value, recorded)
+            text = _encode_item(value, recorded)
             cause = recorded.group_cause
             cause_parties = [] if cause is None else await books.transfers.parties(cause, related)
             decisions.append(EncodedDecision(parties, kind, field, text, recorded, cause_parties))

@@ -54,7 +54,6 @@ from bitnexus.node.api.streams.event_filter import (
     TransactionFilter,
     encode_decisions,
     encode_rows,
-    encode_simple,
     encode_start,
     read_filter,
 )
@@ -63,7 +62,7 @@ from bitnexus.node.api.streams.event_position import (
     StreamPosition,
     read_position,
 )
-from bitnexus.node.books.decision_sets import in_blocks, in_sets
+from bitnexus.node.books.decision_sets import decided_positions, in_blocks, in_sets
 from bitnexus.node.books.read_budget import RETURNED_BYTES
 from bitnexus.node.keys.access import ApiClient
 from bitnexus.node.protocol.account_types import encode_exact
@@ -378,18 +377,13 @@ class EventFeed:
         """Encode blocks up to about `RETURNED_BYTES`, which may omit the last blocks."""
         events, size_bytes = [], 0
 
-        def begin(block: Block) -> tuple[Event | list[BlockItem], list[bytes | None]]:
-            return _encode(block, view), [] if view is EventEncoding.HEADER else encode_simple(
-                block
-            )
-
-        started = await asyncio.to_thread(lambda: [begin(block) for block in blocks])
+        started = await asyncio.to_thread(lambda: [_encode(block, view) for block in blocks])
         async with aclosing(in_sets(self._node.books.decisions, in_blocks(blocks))) as decided:
-            for block, (start, simple) in zip(blocks, started, strict=True):
+            for block, start in zip(blocks, started, strict=True):
                 if not isinstance(start, Event):
-                    events.append(await _with_decisions(block, start, simple, decided))
+                    events.append(await _with_decisions(block, start, decided))
                 elif view is EventEncoding.ROWS:
-                    decisions = await encode_decisions(simple, self._node.books, decided)
+                    decisions = await encode_decisions(block, self._node.books, decided)
                     events.append(Event(start.data, start.rows, decisions) if decisions else start)
                 else:
                     events.append(start)
@@ -491,18 +485,13 @@ def _encode(block: Block, view: EventEncoding) -> Event | list[BlockItem]:
     return _block_event(block, block_detail(block, items))
 
 
-async def _with_decisions(
-    block: Block, plain: list[BlockItem], simple: Sequence[bytes | None], decided: BlockRows
-) -> Event:
+async def _with_decisions(block: Block, plain: list[BlockItem], decided: BlockRows) -> Event:
     """Return the event of a whole block, whose decisions are next in `decided`."""
     items = [*plain]
-    for data in simple:
+    for _ in decided_positions(block):
         _, recorded, related = await anext(decided)
-        if data is None:
-            recorded = await related.with_original(recorded, in_page=False)
-            items.append(decision_item(recorded, scope=None).as_json())
-        else:
-            items.append(BlockItem("transfers", msgspec.Raw(data)))
+        recorded = await related.with_original(recorded, in_page=False)
+        items.append(decision_item(recorded, scope=None).as_json())
     return _block_event(block, block_detail(block, items))
 
 

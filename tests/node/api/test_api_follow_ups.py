@@ -155,6 +155,7 @@ async def test_a_failed_read_after_the_commit_is_not_reported_as_a_refusal(
 
     with monkeypatch.context() as patch:
         patch.setattr(books.node.books, read, damaged)
+        patch.setattr(books.node, "receipts_at_hand", lambda ids: [None] * len(ids))
         problem = (await books.post(path, {"id": operation_id, **body})).json()
     assert ("urn:bitnexus:problem:unknown", operation_id) == (problem["type"], problem.get("id"))
     assert "committed" == (await books.read(f"receipts/{operation_id}"))["status"]

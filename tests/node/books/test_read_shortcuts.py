@@ -8,10 +8,7 @@ import pytest
 import pytest_asyncio
 
 from bitnexus import DeclinedError
-from bitnexus.consensus.compiled import LIBRARY
-from bitnexus.node.api.messages import serializers
-from bitnexus.node.api.streams import events
-from bitnexus.node.books import account_views, compiled_views, read_budget, transfer_reads
+from bitnexus.node.books import account_views, read_budget, transfer_reads
 from tests.node.books import mixed_history
 from tests.node.books_stage import served_books
 
@@ -67,16 +64,3 @@ async def test_a_capture_that_leaves_its_hold_open_needs_no_earlier_follow_up(bo
     capture = await books.node.capture("tab", amount=1, final=False)
     assert [] == capture.released
     assert 0 == listed.call_count
-
-
-@pytest.mark.skipif(LIBRARY is None, reason="needs the C library")
-@pytest.mark.parametrize("query", [{}, {"user_prefix": ""}], ids=["whole", "filtered"])
-async def test_events_build_no_view_of_a_simple_transfer(books, monkeypatch, query):
-    last, views = books.node.applied_index, spy(monkeypatch, serializers, "transfer_view")
-    monkeypatch.setattr(events, "SHARED_BLOCKS", last + 1)
-    lines = await mixed_history.events(books, 0, last, token="admin", **query)
-    with_library = views.call_count
-    books.api.events._cache.clear()
-    monkeypatch.setattr(compiled_views, "LIBRARY", None)
-    assert await mixed_history.events(books, 0, last, token="admin", **query) == lines
-    assert views.call_count - 2 * with_library >= TRANSFERS

@@ -1,4 +1,4 @@
-"""Every body decodes to the same operations or the same error with and without the fast decoder."""
+"""A list decodes to the same operations or the same error in slices and item by item."""
 
 import json
 from random import Random
@@ -6,15 +6,11 @@ from uuid import UUID
 
 import pytest
 
-from bitnexus.consensus.compiled import LIBRARY
-from bitnexus.node.api.decoding import fast_decoder
-from bitnexus.node.api.decoding.fast_decoder import decode_fast
-from bitnexus.node.api.decoding.operation_decoder import read_batch, read_operation, read_operations
+from bitnexus.node.api.decoding import operation_decoder
+from bitnexus.node.api.decoding.operation_decoder import read_batch, read_operations
 from bitnexus.node.protocol.input import operations
 from bitnexus.node.protocol.input.operation_lists import MEMBER_SHAPES
 from bitnexus.node.protocol.problem_kinds import ProblemError
-
-pytestmark = pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so there is no fast path")
 
 ID = str(UUID(int=7))
 SIMPLE = {"from": "b", "to": "a", "amount": "19.90", "currency": "EUR"}
@@ -90,12 +86,13 @@ INSERTED = [
 @pytest.fixture
 def compare(monkeypatch):
     monkeypatch.setattr(operations, "new_transaction_id", lambda: bytes(16))
-    monkeypatch.setattr(fast_decoder, "new_transaction_ids", lambda count: [bytes(16)] * count)
+
+    decoders = [operation_decoder._decode_slice, lambda *_: None]
 
     async def compared(read, *arguments, **options):
         results = []
-        for library in (None, LIBRARY):
-            monkeypatch.setattr(fast_decoder, "LIBRARY", library)
+        for decode_slice in decoders:
+            monkeypatch.setattr(operation_decoder, "_decode_slice", decode_slice)
             try:
                 results.append(await read(*arguments, **options))
             except ProblemError as error:
@@ -109,25 +106,29 @@ def text(document):
     return json.dumps(document).encode()
 
 
-async def read_single(body, kind):
-    return read_operation(body, kind, **({} if kind == "transfer" else {"original": bytes(16)}))
+@pytest.mark.asyncio
+async def test_valid_items_are_decoded_once(monkeypatch):
+    monkeypatch.delattr(operation_decoder, "_decode_item")
+    items = [{kind: body} for kind, body in [("reverse", FOLLOW_UP), *MEMBERS]]
+    assert len(items) == len((await read_operations(text({"operations": items}))).members)
+    assert len(TAKEN) == len((await read_batch(text({"transfers": TAKEN}))).members)
 
 
-def test_the_usual_requests_are_not_handed_over():
-    texts = [text({kind: body}) for kind, body in [("reverse", FOLLOW_UP), *MEMBERS]]
-    assert [False] + [True] * len(MEMBERS) == list(map(bool, decode_fast(texts, None)))
-    assert all(decode_fast(list(map(text, TAKEN)), "transfer"))
-    assert all(decode_fast([b"{}"], "capture", bytes(16)))
+@pytest.mark.asyncio
+@pytest.mark.parametrize("items", [[{}], [{}, {"void": FOLLOW_UP, "capture": FOLLOW_UP}]])
+async def test_an_item_must_have_exactly_one_kind(items):
+    for listed in (items, items[-1:]):
+        with pytest.raises(ProblemError) as raised:
+            await read_operations(text({"operations": listed}))
+        assert "exactly one" in raised.value.problem.errors[0].detail
 
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("kind", "usual"), MEMBERS)
 async def test_each_value_of_each_field_is_decoded_alike(compare, kind, usual):
     assert {*MEMBER_SHAPES[kind].__struct_encode_fields__} <= {*ODD}, "add the new field to ODD"
-    single = {name: value for name, value in usual.items() if name != "original"}
     for field, values in ODD.items():
         for value in values:
-            await compare(read_single, text(single | {field: value}), kind)
             await compare(read_operations, text({"operations": [{kind: usual | {field: value}}]}))
 
 
@@ -151,8 +152,3 @@ async def test_random_lists_are_decoded_alike(compare, seed):
         await compare(
             read_batch, damaged(text({"transfers": list(map(varied, random.sample(TAKEN, 3)))}))
         )
-
-
-def test_no_transfer_is_read_across_the_bodies_of_two_clients():
-    body = text(SIMPLE)
-    assert [None] * 3 == decode_fast([body + b"," + body, body[:9], body[9:]], "transfer")
