@@ -7,7 +7,7 @@ from uuid import UUID
 import pytest
 
 from bitnexus.node.api.decoding import operation_decoder
-from bitnexus.node.api.decoding.operation_decoder import read_batch, read_operations
+from bitnexus.node.api.decoding.operation_decoder import read_batch, read_operation, read_operations
 from bitnexus.node.protocol.input import operations
 from bitnexus.node.protocol.input.operation_lists import MEMBER_SHAPES
 from bitnexus.node.protocol.problem_kinds import ProblemError
@@ -152,3 +152,10 @@ async def test_random_lists_are_decoded_alike(compare, seed):
         await compare(
             read_batch, damaged(text({"transfers": list(map(varied, random.sample(TAKEN, 3)))}))
         )
+
+
+def test_an_omitted_bound_does_not_hide_a_duplicate_key():
+    body = text(SIMPLE | {"hold_s": 5, "if_available": {"b": {"min": "1"}}})
+    with pytest.raises(ProblemError) as raised:
+        read_operation(b'{"hold_s":9,' + body[1:], "transfer")
+    assert raised.value.problem.errors[0].detail == "is a duplicate key"
