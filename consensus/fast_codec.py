@@ -1,9 +1,8 @@
-"""A fast path that encodes and validates batches of transactions in a few calls into C.
+"""Encodes and validates batches of plain records in a few calls of msgspec.
 
-The C library validates nearly all transactions as strictly as `check_transaction`. Without it, a
-typed decoder validates *plain* transactions, which have short names and a shallow payload. Success
-here proves that the transactions are valid, but failure is inconclusive. The caller then runs
-`check_transaction` on each transaction, which also reports the error.
+A typed decoder validates *plain* transactions, which have short names and a shallow payload.
+Success here proves that the transactions are valid, but failure is inconclusive. The caller then
+runs `check_transaction` on each transaction, which also reports the error.
 """
 
 from collections.abc import Iterable, Sequence
@@ -20,7 +19,6 @@ from bitnexus.consensus.block import (
     RESERVED_KINDS,
     TRANSACTION_ID_BYTES,
 )
-from bitnexus.consensus.compiled import LIBRARY, find_users, packed
 from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER, MAX_PAYLOAD_DEPTH
 
 _DEPTH: Final = 4
@@ -68,22 +66,11 @@ def are_plain(transactions: Sequence[bytes]) -> bool:
 
     A result of False does not prove that a transaction is invalid.
     """
-    if LIBRARY is None:
-        return plain_user_ids_in_python(transactions) is not None
-    count: int = LIBRARY.ledger_find_users(*packed(transactions), None)
-    return count == len(transactions)
+    return plain_user_ids(transactions) is not None
 
 
 def plain_user_ids(transactions: Sequence[bytes]) -> list[str] | None:
-    """Return each transaction's user id, or None if the batch does not pass `are_plain`."""
-    if LIBRARY is None:
-        return plain_user_ids_in_python(transactions)
-    users = find_users(LIBRARY, transactions)
-    return None if users is None else users.names()
-
-
-def plain_user_ids_in_python(transactions: Sequence[bytes]) -> list[str] | None:
-    """Implement `plain_user_ids` in Python. This version returns None for more inputs.
+    """Return each transaction's user id, or None if the batch does not pass `are_plain`.
 
     Each decoded transaction must re-encode to its input bytes. This rejects non-canonical
     encodings, and inputs that only parse across the boundary between two transactions.

@@ -11,15 +11,7 @@ from typing import ClassVar, Self
 
 import msgspec
 
-from bitnexus.consensus.compiled import LIBRARY, fold_peaks
-from bitnexus.consensus.hashing import (
-    FEW,
-    LEAF_PREFIX,
-    NODE_PREFIX,
-    parents_of,
-    root_in_python,
-    root_of,
-)
+from bitnexus.consensus.hashing import LEAF_PREFIX, NODE_PREFIX, leaf_hashes, parents_of
 
 EMPTY_ROOT = sha256(b"").digest()
 """The root of a tree without leaves (RFC 6962 section 2.1)."""
@@ -37,12 +29,15 @@ def node_hash(left: bytes, right: bytes) -> bytes:
 
 def root_of_leaves(hashes: Sequence[bytes]) -> bytes:
     """Return the Merkle tree hash of leaf hashes, or `EMPTY_ROOT` for an empty list."""
-    return root_in_python(hashes) if hashes else EMPTY_ROOT
+    level = hashes
+    while len(level) > 1:
+        level = parents_of(level)
+    return level[0] if level else EMPTY_ROOT
 
 
 def transactions_root(transactions: Sequence[bytes]) -> bytes:
     """Return the Merkle root of a list of unhashed leaves, such as a block's transactions."""
-    return root_of(transactions) if transactions else EMPTY_ROOT
+    return root_of_leaves(leaf_hashes(transactions))
 
 
 def inclusion_proof(hashes: Sequence[bytes], position: int) -> tuple[bytes, ...]:
@@ -170,8 +165,6 @@ class CompactRange(msgspec.Struct, frozen=True):
         """Return the Merkle tree hash over all leaves. Costs O(log n) hashes."""
         if not self.peaks:
             return EMPTY_ROOT
-        if LIBRARY is not None and len(self.peaks) > FEW:
-            return fold_peaks(LIBRARY, self.peaks)
         result = self.peaks[-1]
         for peak in self.peaks[-2::-1]:
             result = node_hash(peak, result)

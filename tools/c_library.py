@@ -18,10 +18,8 @@ from tools.check import OPTIONS, ROOT, files_in_memory
 from tools.environment import sealed
 
 EQUIVALENCE_TESTS: Final = (
-    "tests/consensus/accounts/test_fast_path.py",
     "tests/consensus/accounts/test_format_4.py",
     "tests/consensus/accounts/test_table.py",
-    "tests/consensus/test_hashing.py",
     "tests/consensus/test_merkle.py",
     "tests/consensus/test_plain.py",
     "tests/storage/dates/test_date_changes.py",
@@ -35,7 +33,6 @@ FALLBACK_TESTS: Final = (
     "tests/cluster/test_restore_real.py",
     "tests/consensus",
     "--ignore-glob=*/test_raft_*.py",
-    "--ignore=tests/consensus/test_hashing.py",  # requires the library if there is a compiler
     "tests/node/api/test_api_rights.py",
     "tests/node/member/test_replica_accounts.py",
     "tests/cluster/offline/test_audit.py",

@@ -16,10 +16,8 @@ from bitnexus.consensus.accounts.blocks import BlockChanges, decide_block
 from bitnexus.consensus.accounts.results import (
     AccountState,
     Decision,
-    decode_account,
     decode_decision,
 )
-from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.block import FORMAT_VERSION, Block, Sealer, Tip, tip_after
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.config import CHAIN_DIRECTORY
@@ -50,13 +48,13 @@ def build_indexes(data_dirs: Sequence[Path], python: str) -> None:
 
 
 class OfflineLeader:
-    """Seals blocks, and serves as their `ChainBooks`. A follow-up directly follows its original."""
+    """Seals blocks, and serves as their `Books`. A follow-up directly follows its original."""
 
     def __init__(self, sealer: Sealer, tip: Tip, term: int) -> None:
         self.tip = tip
         self._sealer = sealer
         self._term = term
-        self._states = AccountTable()
+        self._accounts: dict[str, AccountState] = {}
         self._previous = BlockChanges(())
 
     def decide(self, time_us: int, requests: Sequence[bytes]) -> Block:
@@ -64,11 +62,11 @@ class OfflineLeader:
         time_us = max(time_us, self.tip.timestamp_us + 1)
         salts = self._sealer.salts(self.tip, self._term)
         self._previous = changes = decide_block(
-            requests, self, timestamp_us=time_us, due_holds=(), salts=salts, cache=[self._states]
+            requests, self, timestamp_us=time_us, due_holds=(), salts=salts
         )
         transactions = (*changes.records, *changes.decisions.values())
         assert len(transactions) == len(requests), "a batch fits in a block"
-        self._states.merge(changes.states)
+        self._accounts.update(changes.accounts)
         return self.seal(time_us, transactions, FORMAT_VERSION)
 
     def seal(self, time_us: int, transactions: Sequence[bytes], version: int) -> Block:
@@ -79,14 +77,10 @@ class OfflineLeader:
         return block
 
     def account(self, name: str) -> AccountState | None:
-        state = self._states.get(name)
-        return None if state is None else decode_account(state)
-
-    def unchanged_decision(self, transfer_id: bytes) -> bytes | None:
-        return self._previous.decisions.get(transfer_id)
+        return self._accounts.get(name)
 
     def decision(self, operation_id: bytes) -> Decision | None:
-        raw = self.unchanged_decision(operation_id)
+        raw = self._previous.decisions.get(operation_id)
         return None if raw is None else decode_decision(raw)
 
     def status_change(self, _key: object, /) -> None:

@@ -47,10 +47,6 @@ class PartialBooks:
         """See `Books.status_change`."""
         return self.status_changes[transfer_id]
 
-    def unchanged_decision(self, transfer_id: bytes) -> bytes | None:
-        """See `ChainBooks.unchanged_decision`."""
-        return None if self.status_changes[transfer_id] else self.decisions[transfer_id]
-
     def locked_through(self) -> str | None:
         """See `Books.locked_through`."""
         return self.lock
@@ -65,15 +61,12 @@ def confirm_range(
 ) -> list[bool]:
     """Return whether each block is confirmed. `parts` are the arguments of `block_from_parts`."""
     books, undecided = RangeBooks(before, chain_format), set()
-    for name, state in before.accounts.items():
-        if state is not None:
-            books.accounts.put(name, state)
     try:
         blocks = [block_from_parts(*one) for one in parts]
         for block in blocks:
             check_content(block)
             check_signature(block)
-        for block in books.without_simple(blocks):
+        for block in blocks:
             try:
                 books.check(block)
             except KeyError:

@@ -61,8 +61,9 @@ class CachesWatch:
         expected_ids = {one for each in changes[log.applied_index :] for one in each.ids}
         assert ids == expected_ids, f"{failure} set of unapplied ids"
         for name in (*ACCOUNTS, *EXTRA_ACCOUNTS):
-            newest = next(filter(None, (each.states.get(name) for each in reversed(changes))), None)
-            assert tail.cache[0].get(name) in {None, newest}, f"{failure} state of {name}"
+            states = [each.accounts[name] for each in changes if name in each.accounts]
+            own = tail._accounts.get(name)  # noqa: SLF001 - see above
+            assert own is None or [own] == states[-1:], f"{failure} state of {name}"
 
     def _count_eviction(self, machine: Watched, cache: str, oldest: int) -> bool:
         """Return True if the oldest block that a cache covers has advanced."""

@@ -61,7 +61,6 @@ OTHER_LIMITS: Final = {
     "_MAX_SCAN_CREDIT": (100,),
     "LONG_CHAIN_BLOCKS": (4,),
     "EXPIRIES_PER_BLOCK": (4, 2),
-    "_RUN": (2, 1),
 }
 """Two limits share a value if one of them must cover the other."""
 SLOWING_LIMITS: Final = frozenset({"WORK_PER_PUMP_US", "DECISIONS_PER_BLOCK", "EXPIRIES_PER_BLOCK"})

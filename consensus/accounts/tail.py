@@ -9,17 +9,17 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple, Protocol
 from uuid import UUID
 
-from bitnexus.consensus.accounts.blocks import BlockChanges, ChainBooks, DecisionCheck, unique_ids
+from bitnexus.consensus.accounts.blocks import BlockChanges, DecisionCheck, unique_ids
+from bitnexus.consensus.accounts.checks import Books
 from bitnexus.consensus.accounts.results import (
     AccountState,
     Decision,
     PeriodLock,
     StatusChange,
     count_plain,
-    decode_account,
     decode_decision,
+    states_in,
 )
-from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.accounts.work import Budget
 from bitnexus.consensus.block import Block, InvalidBlockError, Rule
 from bitnexus.consensus.decisions import EFFECTIVE, decode_stored, has_decisions
@@ -29,17 +29,13 @@ from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import check_transaction, transaction_ids
 
 _SPARE_ACCOUNTS: Final = 20_000
-"""About this many accounts of applied blocks stay in the tail, because removing one is slow."""
+"""About this many accounts of applied blocks stay in the tail, which saves decoding them."""
 _REBUILT_BYTES_PER_US: Final = 30
 """The speed of reading a block's changes from its results."""
 
 
-class AppliedBooks(ChainBooks, Protocol):
+class AppliedBooks(Books, Protocol):
     """The books as of the last applied block."""
-
-    @property
-    def cache(self) -> Sequence[AccountTable]:
-        """The accounts in memory. An account's state is in the first table that has it."""
 
     def first_recorded(self, ids: Sequence[bytes]) -> bytes | None:
         """Return the first id that is in an applied block, or None."""
@@ -49,9 +45,7 @@ class AppliedBlock(NamedTuple):
     """The ids in a block, and the new states of the accounts that it changes."""
 
     ids: list[bytes]
-    states: AccountTable | None = None
-    is_simple: bool = True
-    """True if the block is known to have only plain records and simple operations."""
+    states: dict[str, bytes] | None = None
     changes: BlockChanges | None = None
     """All changes of a block with decisions, if the tail has held the block."""
 
@@ -77,18 +71,12 @@ class Tail:
         self._ids: set[bytes] = set()
         self._lock: PeriodLock | None = None
         """The newest period lock since the tail was last empty."""
-        self._accounts = AccountTable()
+        self._accounts: dict[str, AccountState] = {}
         """The newest state of each account that an unapplied block changes, and of some others."""
 
     def account(self, name: str) -> AccountState | None:
         """See `Books.account`."""
-        state = self._accounts.get(name)
-        return self._applied.account(name) if state is None else decode_account(state)
-
-    @property
-    def cache(self) -> Sequence[AccountTable]:
-        """See `AppliedBooks.cache`."""
-        return self._accounts, *self._applied.cache
+        return self._accounts.get(name) or self._applied.account(name)
 
     def decision(self, operation_id: bytes) -> Decision | None:
         """See `Books.decision`."""
@@ -104,15 +92,6 @@ class Tail:
         if change is not None or transfer_id in self._ids:  # a follow-up comes after its original
             return change
         return self._applied.status_change(transfer_id)
-
-    def unchanged_decision(self, transfer_id: bytes) -> bytes | None:
-        """See `ChainBooks.unchanged_decision`."""
-        for _, changes in reversed(self._blocks):
-            if transfer_id in changes.status_changes:
-                return None
-            if transfer_id in changes.decisions:
-                return changes.decisions[transfer_id]
-        return self._applied.unchanged_decision(transfer_id)
 
     def locked_through(self) -> str | None:
         """See `Books.locked_through`."""
@@ -156,7 +135,7 @@ class Tail:
                 self._check = DecisionCheck(
                     block, self, chain_format=chain_format, budget=self._budget
                 )
-            changes, self._check = self._check.run(self.cache), None
+            changes, self._check = self._check.run(), None
             _check_records(changes.records)
         ids = unique_ids(changes.ids, len(block.transactions))
         shared = ids & self._ids
@@ -172,8 +151,7 @@ class Tail:
         self._blocks.append(_Unapplied(block, changes))
         self._ids.update(changes.ids)
         self._lock = self._lock if changes.lock is None else changes.lock
-        if changes.decisions:
-            self._accounts.merge(changes.states)
+        self._accounts.update(changes.accounts)
 
     def take_applied(self, block: Block) -> AppliedBlock:
         """Remove the block that is being applied, and return its effects."""
@@ -186,25 +164,24 @@ class Tail:
             decisions = block.transactions[count_plain(block.transactions) :]
             declined = sum(decode_stored(raw).verdict not in EFFECTIVE for raw in decisions)
             self._count(len(decisions), declined)
-            states = AccountTable()
-            states.put_results(block.transactions)
-            return AppliedBlock(transaction_ids(block.transactions), states, is_simple=False)
+            return AppliedBlock(transaction_ids(block.transactions), states_in(decisions))
         changes = self._blocks.popleft().changes
         if self._blocks:
             self._ids.difference_update(changes.ids)
         else:
-            self._clear()
+            self._ids.clear()
+            self._lock = None
         if not changes.decisions:
             return AppliedBlock(changes.ids)
         self._count(len(changes.decisions), changes.declined)
         if len(self._accounts) > _SPARE_ACCOUNTS + 2 * len(self._ids):
             self._drop_applied_accounts()
-        return AppliedBlock(changes.ids, changes.states, changes.is_simple, changes)
+        return AppliedBlock(changes.ids, changes.states, changes)
 
     def _drop_applied_accounts(self) -> None:
-        self._accounts = AccountTable()
+        self._accounts = {}
         for _, changes in self._blocks:
-            self._accounts.merge(changes.states)
+            self._accounts.update(changes.accounts)
 
     def _count(self, operations: int, declined: int) -> None:
         self.applied_operations["accepted"] += operations - declined
@@ -214,8 +191,7 @@ class Tail:
         self._blocks.clear()
         self._ids.clear()
         self._lock = None
-        if self._accounts:
-            self._accounts = AccountTable()
+        self._accounts = {}
 
 
 def _check_records(records: Sequence[bytes]) -> None:

@@ -13,7 +13,7 @@ from bisect import bisect_left
 from itertools import takewhile
 from typing import Final
 
-from bitnexus.consensus.accounts.blocks import BlockBuilder, Cache
+from bitnexus.consensus.accounts.blocks import BlockBuilder
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.ready import NEVER_US
@@ -22,8 +22,6 @@ from bitnexus.storage.index.recent import Lookup
 from bitnexus.storage.index.subjects import HOLD_KEY
 
 EXPIRIES_PER_BLOCK: Final = 500
-_RUN: Final = 32
-"""The expiries that the fast path gets at once. It reads all of their holds before it decides."""
 SLICE_US: Final = 8_000
 """The most work of one block's expiries. With less, the block would cost more than its expiries."""
 TIME_PER_WORK: Final = 6
@@ -80,20 +78,16 @@ class ExpirySchedule:
             self._is_catching_up = bool(self._due_holds())
         return self._is_catching_up
 
-    def add_slice(self, builder: BlockBuilder, cache: Cache, now_us: int) -> None:
+    def add_slice(self, builder: BlockBuilder, now_us: int) -> None:
         """Add the next expiries to a block, if a slice is due. Raises the errors of `builder`."""
         self._tried = 0
         if self.due_us() > now_us:
             return
         budget, start_us = builder.budget, builder.budget.left_us
         self._skip_ended()
-        due, keep_us = self._due_holds(), start_us - SLICE_US
         try:
-            while budget.left_us > keep_us and (run := due[self._tried : self._tried + _RUN]):
-                tried = builder.expire(list(map(_id_of, run)), cache, keep_us=keep_us)
-                self._tried += tried
-                if tried < len(run):
-                    break
+            due = list(map(_id_of, self._due_holds()))
+            self._tried = builder.expire(due, keep_us=start_us - SLICE_US)
         finally:
             self._work_us += int(start_us - budget.left_us)
 

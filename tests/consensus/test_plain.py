@@ -16,12 +16,10 @@ from bitnexus.consensus.block import (
     check_transaction,
     encode_transaction,
 )
-from bitnexus.consensus.compiled import LIBRARY, find_users
 from bitnexus.consensus.fast_codec import (
     are_plain,
     encode_plain,
     plain_user_ids,
-    plain_user_ids_in_python,
 )
 
 _IDS = st.uuids().map(lambda one: one.bytes)
@@ -47,11 +45,6 @@ _ODD = st.recursive(
 def transaction(payload=1, **fields):
     names = {"user_id": "alice", "kind": "deposit", **fields}
     return encode_transaction(transaction_id=uuid.uuid4().bytes, payload=payload, **names)
-
-
-def is_taken(raws):
-    """Whether the C library or the Python fallback accepts the batch."""
-    return are_plain(raws) or plain_user_ids_in_python(raws) is not None
 
 
 def is_valid(raw):
@@ -85,7 +78,7 @@ def test_plain_transactions_are_plain():
 def test_invalid_transaction_is_never_plain(odd):
     raw = odd if isinstance(odd, bytes) else msgspec.msgpack.encode(odd)
     if not is_valid(raw):
-        assert not is_taken([transaction(), raw, transaction()])
+        assert not are_plain([transaction(), raw, transaction()])
 
 
 # Every msgpack type marker, and the boundary values of each range.
@@ -94,39 +87,21 @@ _BOUNDARY_BYTES = st.sampled_from(
 )
 
 
-@pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so Python checks")
 @given(
     _PAYLOADS.map(transaction),
     st.lists(st.tuples(st.integers(0, 80), st.none() | _BOUNDARY_BYTES), max_size=3),
 )
-def test_c_check_agrees_with_the_single_check(raw, changes):
+def test_a_changed_transaction_is_plain_only_if_it_is_valid(raw, changes):
     """The inputs are canonical transactions with a few bytes replaced or removed."""
     for place, byte in changes:
         at = place % len(raw)
         raw = raw[:at] + (b"" if byte is None else bytes([byte])) + raw[at + 1 :]
-    found = find_users(LIBRARY, [raw])
-    assert is_valid(raw) == (found is not None)
-    assert found is None or found.names() == [check_transaction(raw).user_id]
+    assert is_valid(raw) or not are_plain([raw])
 
 
-@pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so Python checks")
-@pytest.mark.parametrize(
-    "text", ["x" * 31, "x" * 32, "ü" * 128, "x" * 256, "\ud7ff\ue000\U0010ffff"]
-)
-@pytest.mark.parametrize("count", [0, 15, 16, 200])
-@pytest.mark.parametrize("depth", [0, 31, 32])
-def test_the_compiled_check_takes_all_that_is_canonical(text, count, depth):
-    """The cases are the boundaries of each length prefix, and the maximum depth."""
-    payload = {f"{at:03}": [text] for at in range(count)} if depth < 31 else text
-    for _ in range(depth):
-        payload = [payload]
-    raws = [transaction(payload), transaction(user_id="ü" * 128, kind="k" * 64)]
-    assert ["alice", "ü" * 128] == find_users(LIBRARY, raws).names()
-
-
-def test_both_checkers_name_the_users():
+def test_the_batch_check_names_the_users():
     raws = [transaction(user_id=one) for one in ("alice", "böb")]
-    assert ["alice", "böb"] == plain_user_ids(raws) == plain_user_ids_in_python(raws)
+    assert ["alice", "böb"] == plain_user_ids(raws)
 
 
 @pytest.mark.parametrize(
@@ -149,22 +124,22 @@ def test_both_checkers_name_the_users():
 def test_each_fault_is_seen(raw):
     """The cases cover kinds, names, ids, NUL, key order, infinity, depth, size and encoding."""
     assert not is_valid(raw)
-    assert not is_taken([raw])
+    assert not are_plain([raw])
 
 
 @pytest.mark.parametrize("byte", [0x00, 0x80, 0xFF])
 def test_an_invalid_byte_is_seen_at_every_position_of_an_ascii_text(byte):
     raw = msgspec.msgpack.encode([b"i" * 16, "u", "k", "\x01\x7f" * 13])
-    assert is_taken([raw])
+    assert are_plain([raw])
     for at in range(len(raw) - 26, len(raw)):
-        assert not is_taken([raw[:at] + bytes([byte]) + raw[at + 1 :]])
+        assert not are_plain([raw[:at] + bytes([byte]) + raw[at + 1 :]])
 
 
 def test_misplaced_boundary_is_rejected():
     """Two transactions that are split at the wrong offset are rejected."""
     joined = transaction() + transaction()
-    assert not is_taken([joined[:20], joined[20:]])
-    assert not is_taken([joined, b""])
+    assert not are_plain([joined[:20], joined[20:]])
+    assert not are_plain([joined, b""])
 
 
 def test_numbers_and_sizes_that_do_not_fit_are_not_encoded():

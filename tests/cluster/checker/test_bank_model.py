@@ -44,11 +44,8 @@ class Comparison:
 
     def seal(self, requests, due_holds=()):
         """Returns the requests that did not fit into the block."""
-        # A cache enables the C library. The leader and the follower take turns to use it.
-        caches = [None, ()]
-        leader, follower = caches if self.index % 2 else caches[::-1]
-        transactions = self.books.decide(*requests, due_holds=due_holds, cache=leader)
-        self.books.follow(transactions, cache=follower)
+        transactions = self.books.decide(*requests, due_holds=due_holds)
+        self.books.follow(transactions)
         self.index += 1
         for raw in transactions:
             if not is_decision(raw):

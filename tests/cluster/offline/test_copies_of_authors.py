@@ -60,7 +60,7 @@ class AuthorsBank(Bank):
             salts=iter(lambda: self.random.randbytes(16), None),
             chain_format=4,
             authors=author and dict.fromkeys(map(transaction_id, requests), author),
-        ).finish(None)
+        ).finish()
         self.seal(list(changes.decisions.values()))
         self.authors += [author] * len(requests)
 

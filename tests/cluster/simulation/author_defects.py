@@ -38,13 +38,13 @@ def queues_without_authors(right):
 def signs_expiries(right):
     """The leader adds an author to each expiry."""
 
-    def expire(self, hold_ids, _cache=None, **named):
+    def expire(self, hold_ids, **named):
         state = self._state
         authors = state.authors
         if authors is not None:
             state.authors = Everyone()
         try:
-            return right(self, hold_ids, None, **named)
+            return right(self, hold_ids, **named)
         finally:
             state.authors = authors
 

@@ -1,58 +1,20 @@
-"""Planted defects in the payment rules of chain format 3, in the C fast path and in groups."""
+"""Planted defects in the payment rules of chain format 3 and in groups."""
 
 from functools import partial
 from unittest import mock
 
 from msgspec.structs import replace
 
-from bitnexus.cluster.chaos.clients.payment_teller import PaymentTeller, linked
-from bitnexus.cluster.chaos.clients.teller import ACCOUNTS, postings_between
+from bitnexus.cluster.chaos.clients.payment_teller import linked
+from bitnexus.cluster.chaos.clients.teller import postings_between
 from bitnexus.consensus.accounts import blocks, checks, follow_ups, groups, rules, sources
 from bitnexus.consensus.accounts.operations import NO_OPTIONS, Capture, Reverse
-from bitnexus.consensus.accounts.results import decode_account, encode_result
-from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.accounts.tail import Tail
 from bitnexus.node.member import intake
 from bitnexus.node.member.mempool import QueueLimits
 from tests.cluster.simulation.account_defects import DIFFERS, HOLD, PAYMENT
 from tests.cluster.simulation.defects import DISTANT, Defect, replaced
 from tests.cluster.simulation.scripts import await_leader, pay, request, send, sends, signed, wait
-
-# The C fast path
-
-SENDS_SIMPLE_TRANSFERS = (
-    (PaymentTeller, "_group", replaced(PaymentTeller._simple_batch)),
-    (PaymentTeller, "_part", replaced(PaymentTeller._control)),
-    (PaymentTeller, "signed", replaced(lambda _self, requests: requests)),
-)
-"""Makes freezes and unsigned batches frequent, to expose `hides_freezes`. This is not a defect."""
-
-
-def hides_freezes(right):
-    """The C library receives a fully frozen account without its freeze, and accepts transfers."""
-
-    def accept_transfers(run, tables, books, **named):
-        thawed = AccountTable()
-        for name in ACCOUNTS:
-            if state := next(filter(None, (table.get(name) for table in tables)), None):
-                account = decode_account(state)
-                if account.controls.frozen == "all":
-                    controls = replace(account.controls, frozen=None)
-                    thawed.put(name, encode_result(replace(account, controls=controls)))
-        decisions, changes = right(run, (thawed, *tables), books, **named)
-        tables[0].put_results(decisions)
-        return decisions, changes
-
-    return accept_transfers
-
-
-def ignores_the_lock(right):
-    def accept_transfers(run, tables, books, **named):
-        with mock.patch.object(books, "locked_through", return_value=None):
-            return right(run, tables, books, **named)
-
-    return accept_transfers
-
 
 # Groups
 
@@ -136,11 +98,6 @@ SPLIT_POSTINGS = [*postings_between("bob", "eve", "4"), *postings_between("ada",
 SPLIT_HOLD = signed(request("transfer", postings=SPLIT_POSTINGS, hold_s=600), 0)
 
 
-def simple_batch(**fields):
-    """Return enough simple transfers for the C library."""
-    return [pay("bank", "ada", "1", **fields) for _ in range(8)]
-
-
 def contests_a_member(world):
     """Send a payment to the leader, and a group with the same id to a follower."""
     leader, followers = await_leader(world)
@@ -154,16 +111,16 @@ payment_defect = partial(Defect, workload="payments", seconds=4.0, profile="calm
 
 PAYMENT_DEFECTS = (
     payment_defect(
-        "the C fast path ignores a freeze",
-        ((blocks, "accept_transfers", hides_freezes), *SENDS_SIMPLE_TRANSFERS),
+        "a freeze is ignored",
+        ((checks, "check_not_frozen", replaced(lambda _changes: None)),),
         "although it is frozen|account_frozen",
-        script=sends(request("update", "ada", frozen="all"), simple_batch()),
+        script=sends(request("update", "ada", frozen="all"), pay("bank", "ada", "1")),
     ),
     payment_defect(
-        "the C fast path ignores the period lock",
-        ((blocks, "accept_transfers", ignores_the_lock),),
+        "the period lock is ignored",
+        ((blocks.BlockState, "locked_through", replaced(lambda _self: None)),),
         "in a locked period|period_locked",
-        script=sends(LOCK, simple_batch(date=DAY)),
+        script=sends(LOCK, pay("bank", "ada", "1", date=DAY)),
     ),
     payment_defect(
         "a group is not rolled back",

@@ -8,7 +8,6 @@ from dataclasses import replace
 
 import pytest
 
-from bitnexus.consensus.compiled import LIBRARY
 from tests.cluster.simulation.account_defects import ACCOUNT_DEFECTS
 from tests.cluster.simulation.author_defects import AUTHOR_DEFECTS
 from tests.cluster.simulation.defects import DEFECTS, assert_detected
@@ -34,8 +33,6 @@ SAMPLE = {defect.found_by: defect for defect in ALL}.values()
     ids=lambda defect: defect.name,
 )
 def test_a_planted_defect_is_found(defect):
-    if LIBRARY is None and defect.name.startswith("the C fast path"):
-        pytest.skip("needs the C library")
     assert_detected(defect.found_by, defect.scenario(), *defect.plants)
 
 

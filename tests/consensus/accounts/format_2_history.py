@@ -16,7 +16,7 @@ AMOUNTS = *("1", "2", "5") * 4, "0.5", "0.01", "0.001", "40", "6" + "0" * 35
 FLOORS = None, None, "0", "-20", "-20", "3", "-0.001"
 
 
-def digest_of(books, seed, cache_of=lambda _: None):
+def digest_of(books, seed):
     """Decides the history on `MemoryBooks` of format 2, and hashes every recorded byte."""
     random, digest, transfers, holds = Random(seed), sha256(), [bytes(16)], [bytes(16)]
     for _ in range(200):
@@ -24,7 +24,7 @@ def digest_of(books, seed, cache_of=lambda _: None):
         requests = [_operation(random, transfers, holds) for _ in range(random.randint(1, 5))]
         due = list(dict.fromkeys(random.choices(holds[-8:], k=random.randint(0, 2))))
         recorded = books.decide(*filter(is_valid, requests), due_holds=due)
-        books.follow(recorded, cache=cache_of(books))
+        books.follow(recorded)
         digest.update(ENCODER.encode(recorded))
         for ids in (transfers, holds):  # most follow-ups should have an accepted original
             ids[1:] = [one for one in ids[1:][-8:] if _is_accepted(books.decision(one))]

@@ -29,13 +29,10 @@ class MemoryBooks:
         raw = self.decisions.get(operation_id)
         return raw and decode_decision(raw)
 
-    def unchanged_decision(self, transfer_id):
-        return None if transfer_id in self.status_changes else self.decisions.get(transfer_id)
-
     def locked_through(self):
         return self.lock and self.lock.through
 
-    def decide(self, *requests, due_holds=(), cache=None):
+    def decide(self, *requests, due_holds=()):
         """Returns the transactions of the next block, without applying them."""
         salts = SEALER.salts(PARENT, len(self.decisions))
         changes = decide_block(
@@ -44,18 +41,15 @@ class MemoryBooks:
             timestamp_us=self.now_us,
             due_holds=due_holds,
             salts=salts,
-            cache=cache,
             chain_format=self.chain_format,
         )
         return [*changes.records, *changes.decisions.values()]
 
-    def follow(self, transactions, chain_format=None, cache=None):
+    def follow(self, transactions, chain_format=None):
         """Verifies a block of these transactions like a follower, and applies it."""
         block = SEALER.seal(PARENT, term=1, transactions=transactions, wall_us=self.now_us)
         check_content(block)
-        changes = check_decisions(
-            block, self, chain_format=chain_format or self.chain_format, cache=cache
-        )
+        changes = check_decisions(block, self, chain_format=chain_format or self.chain_format)
         self.accounts.update(changes.accounts)
         self.decisions.update(changes.decisions)
         self.status_changes.update(changes.status_changes)

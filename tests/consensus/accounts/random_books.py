@@ -1,4 +1,4 @@
-"""Seeded books and requests on which the C code and the Python code must agree."""
+"""Seeded books and requests with unusual names, amounts and states."""
 
 from itertools import repeat
 
@@ -7,9 +7,8 @@ from msgspec import structs
 
 from bitnexus.consensus.accounts.blocks import decide_block
 from bitnexus.consensus.accounts.operations import MAX_HOLD_S, Signature, Signers
-from bitnexus.consensus.accounts.results import AccountState, Controls, PeriodLock, encode_result
+from bitnexus.consensus.accounts.results import AccountState, Controls, PeriodLock
 from bitnexus.consensus.accounts.signatures import with_signatures
-from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.protocol.input.operations import (
     follow_up_operation,
@@ -27,7 +26,8 @@ AMOUNTS = ["1", "2", "3", "10", "0.5", "0.25"] * 8 + [
 ]
 BALANCES = [0, 1, 300, 301, -300] + [10**6] * 15 + [10**18 - 1, 1 - 10**18, 10**18, 10**38 - 1]
 VERSIONS = [1, 2**7 - 2, 2**8 - 2, 2**16 - 2, 2**32 - 2, 2**62 - 2]
-KEYS = [bytes(31) + bytes([number]) for number in range(16)]
+KEYS = tuple(bytes(31) + bytes([number]) for number in range(16))
+BYTES = [*b"\x00\x01\x7f\x80\xff-.0129Aa_", *range(0x90, 0xA4), *range(0xC0, 0xDD)]
 SIGNERS = [None] * 6 + [Signers(1, KEYS[:1]), Signers(2, KEYS[:3]), Signers(1, KEYS[1:11])]
 
 
@@ -83,7 +83,7 @@ def make_transfer(random):
         metadata=mostly(random, random.choice([None, {"a": [1, 0.5]}]), "m" * 60_000),
         operation_id=random.randbytes(16),
     )
-    keys = random.sample(KEYS[:4], random.randrange(5)) + mostly(random, [], KEYS[:15], KEYS)
+    keys = [*random.sample(KEYS[:4], random.randrange(5)), *mostly(random, (), KEYS[:15], KEYS)]
     return with_signatures(raw, [Signature(key, bytes(64)) for key in keys])
 
 
@@ -138,27 +138,19 @@ def make_requests(random):
     return [other() if random.random() < 0.04 else make_transfer(random) for _ in range(150)]
 
 
-def cache_of(books):
-    """Returns a cache that misses the account "b"."""
-    newer, older = AccountTable(), AccountTable()
-    for number, (name, account) in enumerate(books.accounts.items()):
-        if name != "b":
-            older.put(name, encode_result(structs.replace(account, version=0)))
-            (newer if number % 2 else older).put(name, encode_result(account))
-    return newer, older
-
-
-def states_of(changes):
-    return {name: changes.states.get(name) for name in NAMES}
-
-
 def effects_of(changes):
-    return states_of(changes), changes.holds, changes.status_changes
+    return changes.states, changes.holds, changes.status_changes
 
 
-def decided(requests, books, cache=None, salts=None, due_holds=()):
+def decided(requests, books, salts=None, due_holds=()):
     salts = salts or repeat(b"s" * 16)
     changes = decide_block(
-        requests, books, timestamp_us=books.now_us, due_holds=due_holds, salts=salts, cache=cache
+        requests, books, timestamp_us=books.now_us, due_holds=due_holds, salts=salts
     )
     return [*changes.records, *changes.decisions.values()], effects_of(changes)
+
+
+def mutated(random, raw):
+    at = random.randrange(len(raw))
+    byte = bytes([random.choice([*BYTES, (raw[at] + 1) % 256, (raw[at] - 1) % 256])])
+    return random.choice([raw[:at] + byte + raw[at + 1 :]] * 6 + [raw[:at], raw + byte])

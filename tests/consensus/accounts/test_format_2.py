@@ -4,7 +4,6 @@ import pytest
 
 from tests.consensus.accounts.format_2_history import digest_of
 from tests.consensus.accounts.memory_books import MemoryBooks
-from tests.consensus.accounts.random_books import cache_of
 
 DIGESTS_OF_0_3 = [
     "feb5aaebb16398c2715748226ab43c9e6a08528d317618660488038203e84310",
@@ -19,4 +18,4 @@ DIGESTS_OF_0_3 = [
 
 @pytest.mark.parametrize("seed", range(len(DIGESTS_OF_0_3)))
 def test_format_2_records_the_same_bytes_as_version_0_3(seed):
-    assert digest_of(MemoryBooks(chain_format=2), seed, cache_of) == DIGESTS_OF_0_3[seed]
+    assert digest_of(MemoryBooks(chain_format=2), seed) == DIGESTS_OF_0_3[seed]

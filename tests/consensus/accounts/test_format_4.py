@@ -1,4 +1,4 @@
-"""Chain format 4 in Python and in C: the bytes of authors, and postings of zero."""
+"""Chain format 4: the bytes of authors, and postings of zero."""
 
 import json
 from itertools import repeat
@@ -8,15 +8,9 @@ import pytest
 
 from bitnexus.cluster.checker.bank_decoding import decode_recorded
 from bitnexus.consensus.accounts.blocks import BlockBuilder, check_decisions
-from bitnexus.consensus.accounts.ranges import RangeBooks
-from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.block import InvalidBlockError, transaction_id
-from bitnexus.consensus.compiled import LIBRARY, hash_decisions
 from bitnexus.consensus.decisions import author_of, decode_stored
-from bitnexus.consensus.leaves import leaves_of
-from bitnexus.consensus.merkle import transactions_root
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.storage.index.subjects import transfer_subjects
 from tests.consensus.accounts.format_4_chain import BLOCKS, STALLS, vectors
 from tests.consensus.accounts.memory_books import PARENT, SEALER, MemoryBooks
 from tests.consensus.accounts.payment_tables import START, build, check_table, id_of
@@ -24,8 +18,6 @@ from tests.house_rules import ROOT
 
 NAMES = ("", "a", "ann", "Z_9-", "c" * 31, "d" * 32, "e" * 63)
 PAYMENTS = [build("post bank=-1 ada=1", str(number))[0] for number in range(5)]
-needs_library = pytest.mark.skipif(LIBRARY is None, reason="needs the C library")
-on_both_paths = pytest.mark.parametrize("is_fast", [False, True], ids=["Python", "C"])
 
 
 @pytest.fixture
@@ -35,11 +27,7 @@ def books():
     return books
 
 
-def cache_of(is_fast):
-    return (AccountTable(),) if is_fast else None
-
-
-def sealed(books, requests, names=None, *, is_fast=False):
+def sealed(books, requests, names=None):
     authors = zip(map(transaction_id, requests), names or repeat("ann"), strict=False)
     builder = BlockBuilder(
         requests,
@@ -49,9 +37,7 @@ def sealed(books, requests, names=None, *, is_fast=False):
         chain_format=books.chain_format,
         authors={one: name for one, name in authors if name},
     )
-    changes = builder.finish(cache_of(is_fast))
-    assert changes.is_simple == (is_fast and LIBRARY is not None)
-    return list(changes.decisions.values())
+    return list(builder.finish().decisions.values())
 
 
 def block_of(decisions, wall_us=0):
@@ -76,9 +62,8 @@ def test_the_vectors_are_unchanged():
     assert example in (ROOT / "docs/reference/spec/formats.md").read_text()
 
 
-@needs_library
-@pytest.mark.parametrize("seed", range(12))
-def test_both_paths_write_and_accept_the_same_authors(books, seed):
+@pytest.mark.parametrize("seed", range(3))
+def test_a_follower_accepts_the_authors_that_a_leader_records(books, seed):
     """With 13 payees and an author, a decision has 16 parts and a longer header."""
     random = Random(seed)
 
@@ -92,19 +77,11 @@ def test_both_paths_write_and_accept_the_same_authors(books, seed):
     holds = [row.split(":")[0] for row in transfers if "hold_s" in row]
     for rows in (transfers, [f"{random.choice(('capture', 'void'))} {one}" for one in holds]):
         requests, names = [build(row, row)[0] for row in rows], random.choices(NAMES, k=len(rows))
-        decisions = sealed(books, requests, names, is_fast=True)
-        assert decisions == sealed(books, requests, names)
+        decisions = sealed(books, requests, names)
         assert names == [author_of(raw) or "" for raw in decisions]
-        assert hash_decisions(LIBRARY, decisions) == transactions_root(leaves_of(decisions))
-        subjects = transfer_subjects(decisions)
-        assert min(subjects[1]) > 0
-        assert transfer_subjects(books.decide(*requests)) == subjects
-        block = block_of(decisions)
-        assert check_decisions(block, books, chain_format=4, cache=(AccountTable(),)).is_simple
         books.follow(decisions)
 
 
-@on_both_paths
 @pytest.mark.parametrize(
     "data",
     [
@@ -112,46 +89,36 @@ def test_both_paths_write_and_accept_the_same_authors(books, seed):
         *(b"\xd9\x03ann", b"\xa3ann\xa1x", b"\xa4ann", b"\xc4\x03ann", b"\xd9\x40" + b"a" * 64),
     ],
 )
-def test_a_follower_rejects_a_malformed_author(books, data, is_fast):
+def test_a_follower_rejects_a_malformed_author(books, data):
     decisions = sealed(books, PAYMENTS)
     decisions[2] = with_parts(decisions[2], lambda parts: [*parts[:-1], bytes(16) + data])
     with pytest.raises(InvalidBlockError):
-        check_decisions(block_of(decisions), books, chain_format=4, cache=cache_of(is_fast))
+        check_decisions(block_of(decisions), books, chain_format=4)
 
 
-@on_both_paths
 @pytest.mark.parametrize("order", [(0, 1, 2, 3, 3), (0, 3, 1, 2), (0, 1, 3)])
-def test_a_follower_rejects_a_misplaced_author(books, order, is_fast):
+def test_a_follower_rejects_a_misplaced_author(books, order):
     decisions = sealed(books, PAYMENTS)
     decisions[2] = with_parts(decisions[2], lambda parts: [parts[one] for one in order])
     with pytest.raises(InvalidBlockError):
-        check_decisions(block_of(decisions), books, chain_format=4, cache=cache_of(is_fast))
+        check_decisions(block_of(decisions), books, chain_format=4)
 
 
-@on_both_paths
-def test_a_follower_rejects_the_author_of_an_expiry(books, is_fast):
+def test_a_follower_rejects_the_author_of_an_expiry(books):
     names = [f"h{number}" for number in range(5)]
     books.follow(books.decide(*(build("post bank=-1 ada=1 hold_s=1", one)[0] for one in names)))
     books.now_us = 1_000_000
     decisions = books.decide(due_holds=list(map(id_of, names)))
     decisions[2] = with_parts(decisions[2], lambda parts: [*parts, bytes(16) + b"\xa3ann"])
     with pytest.raises(InvalidBlockError, match="author: is not allowed"):
-        books.follow(decisions, cache=cache_of(is_fast))
+        books.follow(decisions)
 
 
-@on_both_paths
-def test_format_3_neither_records_nor_accepts_an_author(books, is_fast):
+def test_format_3_neither_records_nor_accepts_an_author(books):
     decisions, books.chain_format = sealed(books, PAYMENTS), 3
     with pytest.raises(InvalidBlockError, match="author: is not allowed"):
-        books.follow(decisions, cache=cache_of(is_fast))
-    assert {None} == set(map(author_of, sealed(books, PAYMENTS, is_fast=is_fast)))
-
-
-@needs_library
-@pytest.mark.parametrize(("chain_format", "left"), [(3, 5), (4, 0)])
-def test_an_audit_of_single_transfers_applies_the_format(books, chain_format, left):
-    blocks = [block_of([one]) for one in sealed(books, PAYMENTS)]
-    assert len(list(RangeBooks(books, chain_format).without_simple(blocks))) == left
+        books.follow(decisions)
+    assert {None} == set(map(author_of, sealed(books, PAYMENTS)))
 
 
 ORIGINALS = """

@@ -8,7 +8,6 @@ from bitnexus.consensus.accounts import groups, rules
 from bitnexus.consensus.accounts.blocks import BlockBuilder
 from bitnexus.consensus.accounts.operations import decode_operation
 from bitnexus.consensus.accounts.results import decode_decision
-from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.block import InvalidBlockError, transaction_id
 from bitnexus.consensus.payload import InvalidTransactionError
 from tests.consensus.accounts.memory_books import PARENT, SEALER
@@ -74,12 +73,12 @@ def test_a_leader_drops_members_without_their_group():
     assert sealed(books, members[:2]) == ([], ids_of(members[:2]))
 
 
-def test_groups_and_the_fast_path_share_a_block():
+def test_groups_and_single_transfers_share_a_block():
     books, singles = check_table(), payments(30)
     requests = [*singles[:9], *requests_of(books, GROUP), *singles[9:]]
-    transactions = books.decide(*requests, cache=[AccountTable()])
+    transactions = books.decide(*requests)
     assert ids_of(transactions) == ids_of(requests)
-    books.follow(transactions, cache=[AccountTable()])
+    books.follow(transactions)
     assert books.accounts["shop"].balance == 31_00
 
 

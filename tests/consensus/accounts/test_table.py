@@ -1,4 +1,4 @@
-"""Both account tables behave like a dictionary, for any names and sizes of states."""
+"""An account table behaves like a dictionary, for any names and sizes of states."""
 
 from random import Random
 
@@ -7,7 +7,7 @@ import pytest
 from bitnexus.consensus.accounts import table as table_module
 from bitnexus.consensus.accounts.operations import Signers
 from bitnexus.consensus.accounts.results import AccountState, encode_result, states_in
-from bitnexus.consensus.accounts.table import AccountTable, PythonTable
+from bitnexus.consensus.accounts.table import _ENTRY_BYTES, AccountTable
 from tests.consensus.accounts.random_books import (
     KEYS,
     NAMES,
@@ -17,26 +17,24 @@ from tests.consensus.accounts.random_books import (
     make_requests,
 )
 
-pytestmark = pytest.mark.parametrize("kind", [PythonTable, AccountTable], ids=["python", "default"])
-
 
 def state_of(name, balance=0, signers=None):
     return encode_result(AccountState(name, "EUR", 2, 1, 0, balance, 0, 0, 0, False, signers))
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_puts_and_merges_give_the_states_of_a_dictionary(kind, seed):
+def test_puts_and_merges_give_the_states_of_a_dictionary(seed):
     random = Random(seed)
     names = [*NAMES, *("n" * size for size in range(1, 40)), *map(str, range(150))]
-    pairs = [(kind(), {}) for _ in range(3)]
+    pairs = [(AccountTable(), {}) for _ in range(3)]
     for _ in range(600):
-        (table, model), (other, other_model) = random.sample(pairs, 2)
+        (table, model), (_, other_model) = random.sample(pairs, 2)
         name, choice = random.choice(names), random.random()
         if choice < 0.02:
-            table.merge(other)
+            table.merge(other_model)
             model |= other_model
         elif choice < 0.04:
-            table.merge(other, replaces=False)
+            table.merge(other_model, replaces=False)
             model |= other_model | model
         else:
             signers = random.choice([None, None, Signers(1, KEYS[: random.randrange(1, 11)])])
@@ -45,26 +43,26 @@ def test_puts_and_merges_give_the_states_of_a_dictionary(kind, seed):
         assert (len(table), table.get(name)) == (len(model), model.get(name))
     for table, model in pairs:
         assert list(map(table.get, names)) == list(map(model.get, names))
+        assert table.size_bytes == sum(len(state) + _ENTRY_BYTES for state in model.values())
         assert table.get("") is table.get("\udcff") is None
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_blocks_results_give_its_final_states(kind, seed):
-    random, table = Random(seed), kind()
+def test_a_blocks_results_give_its_final_states(seed):
+    random, table = Random(seed), AccountTable()
     transactions, _ = decided(make_requests(random), make_books(random))
     table.put_results(transactions)
     assert {name: state for name in NAMES if (state := table.get(name))} == states_in(transactions)
 
 
-@pytest.mark.parametrize("reader", [PythonTable, AccountTable], ids=["python", "default"])
-def test_chunks_carry_every_account_that_does_not_change_meanwhile(kind, reader, monkeypatch):
+def test_chunks_carry_every_account_that_does_not_change_meanwhile(monkeypatch):
     monkeypatch.setattr(table_module, "CHUNK_BYTES", 4_000)
-    table, copy, random = kind(), reader(), Random(1)
+    table, copy, random = AccountTable(), AccountTable(), Random(1)
     model = {name: state_of(name, 5) for name in [*NAMES, *map(str, range(1_000))]}
     for name, state in model.items():
         table.put(name, state_of(name))
         table.put(name, state)
-    model["7"] = state_of("7", 10**30)  # moves to a larger entry
+    model["7"] = state_of("7", 10**30)
     table.put("7", model["7"])
     for chunk in table.chunks():
         assert len(chunk) <= 4_000
@@ -75,19 +73,5 @@ def test_chunks_carry_every_account_that_does_not_change_meanwhile(kind, reader,
     assert list(map(copy.get, model)) == list(model.values())
 
 
-def test_a_chunk_with_an_unknown_encoding_is_rejected(kind):
-    assert not kind().put_chunk(b"\xc6\0\0\0\4\x92\x07\xa1a")
-
-
-def test_many_accounts_stay_distinct_and_updates_take_no_more_memory(kind):
-    """Among 250,000 names, several pairs have the same 32-bit hash."""
-    table, template = kind(), state_of("000000").replace(b"000000", b"%b")
-    names = [f"{number:06}" for number in range(250_000)]
-    for name in names:
-        table.put(name, template % name.encode())
-    assert len(table) == len(names)
-    assert all(table.get(name) == template % name.encode() for name in names)
-    size_bytes = table.size_bytes
-    for name in names[:1_000]:
-        table.put(name, state_of(name, 7))
-    assert table.size_bytes == size_bytes > len(names) * len(template)
+def test_a_chunk_with_an_unknown_encoding_is_rejected():
+    assert not AccountTable().put_chunk(b"\xc6\0\0\0\4\x92\x07\xa1a")

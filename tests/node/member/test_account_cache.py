@@ -130,11 +130,11 @@ def test_the_tail_drops_applied_accounts_and_keeps_unapplied_states(bank, monkey
     log, first = bank.leader.raft.log, bank.leader.applied_index + 1
     for payment in (pay("bank", "ada", "1"), pay("bank", "shop", "2"), pay("bank", "shop", "3")):
         bank.decide(payment)
-    own = tail.Tail(SimpleNamespace(applied_index=first - 1), SimpleNamespace(cache=()))
+    own = tail.Tail(SimpleNamespace(applied_index=first - 1), SimpleNamespace(account={}.get))
     for block in map(log.block, range(first, first + 3)):
         own.append(block, BlockChanges.of(block))
     own.take_applied(log.block(first))
-    assert own.cache[0].get("ada") is None
+    assert own.account("ada") is None
     assert (own.account("bank").balance, own.account("shop").balance) == (-600, 500)
 
 

@@ -182,7 +182,7 @@ def test_a_forwarded_batch_that_crosses_the_limit_of_work_is_queued_whole(wide_b
 
 def test_large_metadata_ends_a_block(bank):
     before = bank.leader.applied_index
-    details = {"if_version": {"shop": 1}, "metadata": [[]] * 60_000}  # not on the fast path
+    details = {"if_version": {"shop": 1}, "metadata": [[]] * 60_000}
     assert bank.decide(*(pay("bank", "ada", "1", **details) for _ in range(4))) == ["ok"] * 4
     assert [len(block.transactions) for block in blocks_since(bank, before)] == [2, 2]
 

@@ -262,10 +262,10 @@ def seal_a_transfer_twice(bank, _monkeypatch):
     decisions = []
     for _ in range(2):
         operation = decode_operation(payment)
-        ((verdict, results, encoded),) = state.decide([operation], len(payment))
-        parts = [bytes(16) + data for data in (payment, *encoded)]
-        decisions.append(ENCODER.encode((operation.id, verdict, parts)))
-        state.changes.add(decisions[-1], operation, results, is_accepted=True)
+        (outcome,) = state.decide([operation], len(payment))
+        parts = [bytes(16) + data for data in (payment, *outcome.encoded)]
+        decisions.append(ENCODER.encode((operation.id, outcome.verdict, parts)))
+        state.changes.add(decisions[-1], operation, outcome)
     raft.propose(decisions)
 
 

@@ -44,7 +44,7 @@ class AuthorsBank(Bank):
             authors=author and dict.fromkeys(map(transaction_id, requests), author),
         )
         builder.expire(due_holds, None)
-        return builder.finish(None)
+        return builder.finish()
 
     def decide_as(self, author, **requests):
         self.ids |= {name: transaction_id(raw) for name, raw in requests.items()}

@@ -1,16 +1,13 @@
-"""A restore verifies blocks of one transfer in bulk, with the results of verifying them singly."""
+"""A restore verifies a chain whose blocks have one transfer each."""
 
 import threading
 from contextlib import closing
 
 import pytest
 
-from bitnexus.cluster.offline import replay
 from bitnexus.cluster.offline.audit import ChainAuditor, audit_blocks, audit_store
 from bitnexus.cluster.offline.chain_builder import ChainRefusedError
 from bitnexus.cluster.offline.restore import restore_chain
-from bitnexus.consensus.accounts import ranges
-from bitnexus.consensus.compiled import LIBRARY
 from bitnexus.node.recovery.repository.repository import segment_name
 from bitnexus.storage.chain.store import ChainStore
 from tests.cluster.offline.bank_chains import (
@@ -48,16 +45,6 @@ def test_restores_transfers_between_other_operations(bank, tmp_path):
     with closing(ChainStore.open(tmp_path / "chain", readonly=True)) as chain:
         assert bank.chain == chain.blocks(0, max_blocks=1_000, max_bytes=1 << 20)
         assert not any(step.finding for step in audit_store(chain))
-
-
-@pytest.mark.skipif(LIBRARY is None, reason="needs the C library")
-def test_simple_transfers_are_decided_without_the_rules_in_python(bank, monkeypatch):
-    auditor = ChainAuditor()
-    assert not any(map(auditor.check, bank.chain[:-20]))
-    monkeypatch.setattr(ranges, "check_decisions", None)
-    monkeypatch.setattr(replay, "check_decisions", None)
-    assert not any(step.finding for step in audit_blocks(auditor, bank.chain[-20:]))
-    assert bank.account("ada") == auditor.replay.account("ada")
 
 
 @pytest.mark.parametrize(
