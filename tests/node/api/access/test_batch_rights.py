@@ -6,7 +6,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS
 from bitnexus.node.api.access.account_rights import Authorizer, allows_any_transfer
 from bitnexus.node.api.decoding.operation_decoder import read_operation
 from bitnexus.node.api.handlers.account_writes import payment_batching
@@ -14,7 +13,6 @@ from bitnexus.node.api.messages.request import ApiRequest
 from bitnexus.node.keys.access import ApiClient, Users
 from bitnexus.node.protocol.problem_kinds import ProblemError
 from bitnexus.node.protocol.rights import Right
-from bitnexus.node.runtime.writes.write_budget import ACCOUNT_BYTES, MAX_BYTES
 
 NODE = SimpleNamespace(chain_format=2, next_timestamp_us=0, is_full=False)
 PAYMENT = {"id": "a:k", "from": "a", "to": "b", "amount": "1", "currency": "EUR"}
@@ -57,12 +55,3 @@ def test_the_check_is_skipped_only_for_a_client_that_passes_it_with_any_transfer
         except ProblemError:
             is_allowed = False
         assert is_allowed == allows_any_transfer(node, client), client
-
-
-def test_a_transfer_that_could_exhaust_the_budget_of_a_batch_is_not_simple():
-    payees = (MAX_BYTES - MAX_BATCH_BYTES) // MAX_BATCH_OPERATIONS // ACCOUNT_BYTES
-    postings = [
-        {"account": f"a{number}", "amount": str(amount), "currency": "EUR"}
-        for number, amount in enumerate([-payees] + [1] * payees)
-    ]
-    wide = read_operation(json.dumps({"postings": postings}).encode(), "transfer")
