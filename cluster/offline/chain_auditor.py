@@ -32,7 +32,7 @@ from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.keys.chain_tokens import count_token_records
 from bitnexus.storage.chain.contract import Chain
-from bitnexus.storage.index.subjects import subjects_of, update_holds
+from bitnexus.storage.index.subjects import listings_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -276,8 +276,7 @@ def _check_readable(block: Block) -> None:
         try:
             decision = decode_decision(transactions[position])
             if StatusChange in map(type, decision.results):
-                subjects_of(decision)
-                update_holds({}, decision.status_change)
+                listings_of(transactions[position : position + 1])
         except InvalidTransactionError as error:
             raise InvalidBlockError(Rule.DECISION, f"transaction {position}: {error}") from None
         except ArithmeticError, struct.error:

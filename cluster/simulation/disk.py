@@ -16,15 +16,14 @@ from random import Random
 from typing import Final
 
 from bitnexus.cluster.simulation.events import EventQueue
-from bitnexus.consensus.accounts.results import decisions_in
 from bitnexus.consensus.block import Block
 from bitnexus.consensus.membership.changes import is_internal_block, may_use_reserve
 from bitnexus.consensus.ready import Save
 from bitnexus.storage.chain.memory import MemoryChain, PendingSave
 from bitnexus.storage.chain.rows import StoredBody, StoredParts, header_record
 from bitnexus.storage.errors import NoSpaceError
-from bitnexus.storage.index.recent import Place, id_of, listings_of
-from bitnexus.storage.index.subjects import update_holds
+from bitnexus.storage.index.recent import Place, id_of
+from bitnexus.storage.index.subjects import listings_of
 
 SAVE_US: Final = 400
 SLOW_SAVE_US: Final = 150_000
@@ -222,10 +221,10 @@ class SimulatedIndex:
                 transaction_id = id_of(raw)
                 assert transaction_id not in self._places, "an id is indexed twice"
                 self._places[transaction_id] = Place(block.index, position)
-            for position, subject, _ in zip(*listings_of(block.transactions), strict=True):
+            listings = listings_of(block.transactions)
+            for position, subject in zip(listings.positions, listings.subjects, strict=True):
                 self._histories.setdefault(subject, []).append(Place(block.index, position))
-            for _, decision in decisions_in(block.transactions):
-                update_holds(self._holds, decision.status_change)
+            self._holds |= listings.holds
             self.applied_index = block.index
 
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:

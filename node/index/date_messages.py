@@ -16,6 +16,8 @@ class Advance(msgspec.Struct, tag=True):
     """Add some of the blocks up to `index`, which are committed. Save if there are none."""
 
     index: int
+    sums: list[int] = []
+    """The checksums of the next bodies, as in `IndexRequest`."""
 
 
 class ReadTotals(msgspec.Struct, tag=True):

@@ -24,9 +24,10 @@ from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError, IndexMismatchError
 from bitnexus.storage.index import row_offsets
 from bitnexus.storage.index import store as index_store
-from bitnexus.storage.index.recent import Lookup, Place, RecentIndex, kind_tag
+from bitnexus.storage.index.recent import Lookup, Place, RecentIndex
 from bitnexus.storage.index.row_offsets import StoredRow
 from bitnexus.storage.index.store import IndexStore
+from bitnexus.storage.index.subjects import kind_tag
 from bitnexus.storage.lmdb.environment import Environment
 from tests.storage.builders import RESERVE_BYTES, Author
 from tests.storage.chain_folder import append, edit, flip, key_of, open_store

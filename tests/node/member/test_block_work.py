@@ -198,6 +198,7 @@ def test_signatures_end_a_block(bank, monkeypatch):
 
 
 def test_a_query_of_recent_history_decodes_a_bounded_backlog(wide_bank, monkeypatch):
+    monkeypatch.setattr(recent, "MAX_UNREAD_TRANSACTIONS", recent.MAX_UNREAD_TRANSACTIONS // 4)
     bank = wide_bank
     for _ in range(3):
         bank.decide(*(transfer_operation(WIDE) for _ in range(25)))

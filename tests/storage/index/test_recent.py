@@ -8,13 +8,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bitnexus.consensus.block import MAX_USER_ID_BYTES, transaction_id
+from bitnexus.storage.index.outlines import Outline, outlines_of
 from bitnexus.storage.index.recent import (
     Lookup,
-    Outline,
     Place,
     RecentIndex,
     ids_of,
-    outlines_of,
     user_of,
 )
 from tests.storage.builders import Author, make_transaction

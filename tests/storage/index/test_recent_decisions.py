@@ -6,7 +6,8 @@ from random import Random
 import pytest
 
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.storage.index.recent import Place, RecentIndex, kind_tag, listings_of
+from bitnexus.storage.index.recent import Place, RecentIndex
+from bitnexus.storage.index.subjects import kind_tag, listings_of
 from tests.consensus.accounts.memory_books import PARENT, SEALER
 from tests.consensus.accounts.random_books import NAMES, decided, make_books, make_requests
 
@@ -26,7 +27,8 @@ def test_every_page_equals_a_scan_of_the_window(seed):
     for index in range(1, 10):
         body = make_body(random)
         recent.add(replace(SEALER.seal(PARENT, term=1, transactions=body, wall_us=0), index=index))
-        listed = zip(*listings_of(body), strict=True)
+        listings = listings_of(body)
+        listed = zip(listings.positions, listings.subjects, listings.tags, strict=True)
         rows += [(Place(index, at), subject, tag) for at, subject, tag in listed if index > 3]
     recent.users("", after="", limit=1)
     assert recent.drop_through(3)

@@ -1,6 +1,7 @@
 """Reading a single transaction without its block returns the right bytes or nothing."""
 
 from contextlib import closing
+from itertools import pairwise
 
 import pytest
 from hypothesis import given, settings
@@ -11,7 +12,7 @@ from bitnexus.consensus.block import (
     MAX_TRANSACTION_BYTES,
     encode_transaction,
 )
-from bitnexus.consensus.compiled import LIBRARY
+from bitnexus.consensus.payload import ENCODER
 from bitnexus.storage.index import row_offsets
 from bitnexus.storage.index.keyed_sums import KEY_BYTES
 from bitnexus.storage.index.recent import Place
@@ -20,7 +21,7 @@ from bitnexus.storage.index.row_offsets import (
     StoredRow,
     _table_of,
     row_offsets_of,
-    starts_in_python,
+    starts_of,
 )
 from bitnexus.storage.index.store import IndexStore
 from bitnexus.storage.lmdb.environment import Environment
@@ -134,13 +135,9 @@ def test_damaged_table_never_yields_a_wrong_row(two):
         assert chain.stored_row(Place(1, 5), table[:size]) is None
 
 
-@pytest.mark.parametrize("library", [row_offsets.TABLE_LIBRARY, None], ids=["C", "Python"])
-@pytest.mark.parametrize("padding", range(8))
-def test_the_mac_covers_the_key_and_every_byte_of_a_piece(monkeypatch, library, padding):
-    """The paddings end the piece at each byte of a SipHash word."""
-    monkeypatch.setattr(row_offsets, "TABLE_LIBRARY", library)
+def test_the_mac_covers_the_key_and_every_byte_of_a_piece():
     author = Author()
-    block = author.seal([make_transaction(author.random, memo="m" * size) for size in (1, padding)])
+    block = author.seal([make_transaction(author.random, memo="m" * size) for size in (1, 5)])
     table = row_offsets_of(block, author.random.randbytes(KEY_BYTES))
     piece = block.body[1:]
 
@@ -197,7 +194,6 @@ def test_the_index_has_the_tables_of_blocks_with_transactions(tmp_path):
         assert tables == index.row_offsets([0, 1, 2, 3, 4])
 
 
-@pytest.mark.skipif(LIBRARY is None, reason="needs the C library")
 def test_a_whole_block_is_read_only_with_its_own_complete_table(two):
     chain, block, other = two
     table = table_of(block)
@@ -225,4 +221,12 @@ def test_a_damaged_block_is_not_read_through_its_table(tmp_path, database, offse
 def test_the_table_of_a_single_transaction_has_the_general_format(memo_bytes):
     (block,) = Author().blocks(1, memo="m" * memo_bytes)
     key = bytes(range(KEY_BYTES))
-    assert _table_of(block, starts_in_python(block.transactions), key) == row_offsets_of(block, key)
+    assert _table_of(block, starts_of(block.transactions), key) == row_offsets_of(block, key)
+
+
+@given(st.lists(st.sampled_from([0, 1, 90, 255, 256, 65_535, 65_536]), max_size=20))
+def test_the_offsets_are_those_of_the_encoded_body(sizes):
+    transactions = list(map(bytes, sizes))
+    body = ENCODER.encode(transactions)
+    pieces = [body[start:end] for start, end in pairwise(starts_of(transactions))]
+    assert list(map(ENCODER.encode, transactions)) == pieces
