@@ -221,19 +221,22 @@ class DecisionSet:
     async def ending(
         self, transfer: Recorded, index: int, unchanged: Container[bytes]
     ) -> Recorded | None:
-        """Return the follow-up that has ended a transfer up to block `index`, if any.
+        """Return the newest follow-up up to block `index`, if the transfer has ended.
 
-        That is usually the first follow-up, so the search rarely covers the later history.
+        A reversal that leaves nothing is usually the first follow-up, and is always the last. Only
+        a hold can change after its end, so only its search must cover the later history.
         `unchanged` has the ids of rows that are known to have no follow-ups.
         """
 
         def first(one: Recorded) -> _FollowUps | None:
-            return None if one.receipt.id in unchanged else _oldest(one, index, 1)
+            if one.receipt.id in unchanged:
+                return None
+            return _oldest(one, index, None if is_hold(one.decision) else 1)
 
         def later(one: Recorded) -> _FollowUps | None:
             if (wanted := first(one)) is None or not (places := self._located.get(wanted)):
                 return None
-            if _ends_transfer(self._by_place.get(places[0])):
+            if wanted.oldest is None or _ends_transfer(self._by_place.get(places[0])):
                 return None
             return wanted._replace(low=places[0], oldest=None)
 
@@ -389,7 +392,7 @@ def _before_capture(recorded: Recorded) -> _FollowUps | None:
     return _FollowUps(terms.original, Place(0, 0), place_of(recorded))
 
 
-def _oldest(transfer: Recorded, index: int, count: int) -> _FollowUps | None:
+def _oldest(transfer: Recorded, index: int, count: int | None) -> _FollowUps | None:
     if (transfer_id := changeable_id(transfer.decision)) is None:
         return None
     return _FollowUps(transfer_id, place_of(transfer), Place(index + 1, 0), count)

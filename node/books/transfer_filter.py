@@ -33,8 +33,10 @@ class TransferFilter:
         currency: str | None = None,
         first_day: str | None = None,
         last_day: str | None = None,
+        is_forced: bool | None = None,
     ) -> None:
         """`memos` and the values of `metadata` are lists of alternatives."""
+        self.is_forced = is_forced
         self._metadata = MetadataFilter(metadata) if metadata else None
         self._memos = [_folded(text) for text in memos]
         self._min_atoms, self._max_atoms, self._currency = min_atoms, max_atoms, currency
@@ -43,6 +45,8 @@ class TransferFilter:
 
     async def matches(self, recorded: Recorded, related: DecisionSet) -> bool:
         """Return True if a transfer matches. Lookups count towards the page's budget."""
+        if self.is_forced not in {None, recorded.decision.operation.terms.options.force}:
+            return False
         if self._days and not self._days[0] <= recorded.date <= self._days[1]:
             return False
         if self._selects_posting and not any(

@@ -146,6 +146,8 @@ class Prepared:
             elif name == "up_to":
                 bound = "ALL that the sources can give" if value == "all" else f"{value} at most"
                 lines.append((name, f"{bound} (the amount is decided when it is recorded)"))
+            elif name == "force":
+                lines.append((name, "FORCED: ignores floors, ceilings, freezes and a hold's state"))
             elif name == "keys":
                 lines += [("new key", key) for key in value or ["none (removes all keys)"]]
             elif name == "id" and self.text_id:

@@ -13,6 +13,7 @@ from bitnexus.node.protocol.account_types import (
     Account,
     DeclinedError,
     DeclineReason,
+    Forced,
     OperationKind,
     Posting,
     Transfer,
@@ -69,6 +70,7 @@ class OperationResult(Shape, frozen=True, kw_only=True, omit_defaults=True):
     account: str | None = None
     available: Decimal | None = None
     detail: _Detail | None = None
+    forced: Forced = False
 
 
 type AnyResult = Transfer | OperationResult

@@ -22,9 +22,14 @@ class Right(StrEnum):
     """Change the membership, the leader and the chain format. Extends other rights."""
     LOCK = "lock"
     """Move the period lock forward. Reopening a day needs `manage` with `administer`."""
+    FORCE = "force"
+    """With a right to move money, override floors, ceilings, freezes and the state of a hold."""
 
 
 PAYING_RIGHTS: Final = frozenset({Right.PAY, Right.TRANSFER})
 """The rights that can move money."""
-ALL_RIGHTS: Final = frozenset(Right) - {Right.LOCK}
-"""The rights that together allow everything. `lock` adds nothing, and 0.11.0 cannot read it."""
+ALL_RIGHTS: Final = frozenset(Right) - {Right.LOCK, Right.FORCE}
+"""The rights of a new cluster's administrator, which every release can read.
+
+They include what `lock` allows. `force` is granted only by name.
+"""

@@ -236,7 +236,7 @@ async def read_receipt(api: ApiContext, request: ApiRequest) -> Reply:
     await barrier(node, request)
     async with api.lookups.take(request.source):
         status = await own_status(client, node, await node.lookup(identifier))
-    sees_balances = bool(client.may - {Right.RECORD, Right.ADMINISTER, Right.LOCK})
+    sees_balances = bool(client.may - {Right.RECORD, Right.ADMINISTER, Right.LOCK, Right.FORCE})
     raise_decline(status, client.users if sees_balances else (), node.account_at_hand)
     return json_reply(_OK, lookup_shape(status))
 

@@ -7,7 +7,7 @@ from bitnexus.consensus.accounts.operations import MAX_MEMO_BYTES, check_currenc
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.api.handlers.history_query import check_text, read_moment
 from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error
-from bitnexus.node.api.messages.query import KeyedParam, Query, TextParam
+from bitnexus.node.api.messages.query import ChoiceParam, KeyedParam, Query, TextParam
 from bitnexus.node.books.account_reads import AccountFilter
 from bitnexus.node.books.metadata_filter import MetadataFilter
 from bitnexus.node.books.transfer_filter import TransferFilter
@@ -29,6 +29,12 @@ FILTER_PARAMETERS: Final = (
     TextParam("from", "The first booking date, such as 2026-03-01"),
     TextParam("to", "The last booking date, such as 2026-03-31"),
     TextParam("memo", "Only transfers whose memo contains this text, ignoring case"),
+    ChoiceParam(
+        "forced",
+        ("true", "false"),
+        "Only transfers and follow-ups whose request had `force`, or only the others",
+        has_default=False,
+    ),
 )
 STATE_PARAMETERS: Final = (
     TextParam("min_balance", "Only accounts with at least this balance, which may be negative"),
@@ -54,6 +60,7 @@ def parse_filter(query: Query) -> TransferFilter:
             raise _fault("currency", error.detail) from None
     if (memo := query.text("memo")) is not None:
         check_text("query.memo", memo, MAX_MEMO_BYTES)
+    forced = query.optional_choice("forced")
     return TransferFilter(
         metadata=query.keyed("metadata"),
         memos=query.readings("memo"),
@@ -62,6 +69,7 @@ def parse_filter(query: Query) -> TransferFilter:
         currency=currency,
         first_day=first and first.day,
         last_day=last and last.day,
+        is_forced=None if forced is None else forced == "true",
     )
 
 

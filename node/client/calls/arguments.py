@@ -47,6 +47,8 @@ class SearchFilters(TypedDict, total=False):
     """`since` and `until` are booking dates."""
     memo: str | None
     """A part of the memo, in any letter case."""
+    forced: bool | None
+    """Whether the transfer's own request had `force`."""
 
 
 class validating(msgspec.Struct):  # noqa: N801 - named like `contextlib.suppress`
@@ -177,6 +179,10 @@ def filter_query(filters: SearchFilters) -> dict[str, str]:
     low, high = filters.get("min_amount"), filters.get("max_amount")
     query |= _bounds_query(min_amount=low, max_amount=high)
     query |= texts_query(currency=filters.get("currency"), memo=filters.get("memo"))
+    if (forced := filters.get("forced")) is not None:
+        if type(forced) is not bool:
+            raise UsageError(f"forced: must be a bool, not {forced!r:.40}")
+        query["forced"] = "true" if forced else "false"
     return query | _metadata_query(filters.get("metadata"))
 
 

@@ -128,6 +128,7 @@ def _conditions_and_controls(options: terms.Options) -> dict[str, Any]:
     ranges = {one.account: _given(min=one.min, max=one.max) for one in options.if_available}
     return _given(
         if_available=ranges or None,
+        force=options.force or None,
         ceiling=None if options.ceiling is UNSET else options.ceiling or "none",
         frozen=None if options.frozen is UNSET else options.frozen or "none",
         valid_until=None if until_us is None else time_text(until_us),

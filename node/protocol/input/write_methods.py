@@ -41,6 +41,7 @@ class _Part(NamedTuple):
     postings: Iterable[Line | NewPosting] | None
     final: bool = True
     hold_s: int | None = None
+    force: bool = False
 
 
 class WriteMethods(ABC):
@@ -162,6 +163,7 @@ class WriteMethods(ABC):
         hold_s: int | None = None,
         if_version: Mapping[str, int] | None = None,
         if_available: Mapping[str, Mapping[str, AmountLike | None]] | None = None,
+        force: bool = False,
         id: IdLike | None = None,
         timeout_s: float | None = None,
         **details: Unpack[Details],
@@ -177,6 +179,9 @@ class WriteMethods(ABC):
         bounds of their available amounts, such as {"ada": {"min": "5", "max": "9"}}. The `details`
         are `date`, `memo`, `reference`, `metadata` and `valid_until`, the time from which the
         request is declined.
+
+        `force=True` records money that has already moved elsewhere. It ignores floors, ceilings and
+        freezes, and the last source gives what the others lack. A token needs the right `force`.
 
         `id` is a UUID or any text, such as "order-17". A repeated call with the same id has the
         first call's outcome.
@@ -194,11 +199,19 @@ class WriteMethods(ABC):
             warn_if_ambiguous(id)
             raw = operations.transfer_operation(
                 requested_movement(
-                    source, target, amount, currency, postings, up_to=up_to, at_least=at_least
+                    source,
+                    target,
+                    amount,
+                    currency,
+                    postings,
+                    up_to=up_to,
+                    at_least=at_least,
+                    force=force,
                 ),
                 hold_s=hold_s,
                 if_version=if_version,
                 if_available=if_available,
+                force=force,
                 operation_id=id,
                 **details,
             )
@@ -211,6 +224,7 @@ class WriteMethods(ABC):
         amount: AmountLike | None = None,
         postings: Iterable[Line | NewPosting] | None = None,
         final: bool = True,
+        force: bool = False,
         id: IdLike | None = None,
         timeout_s: float | None = None,
         **details: Unpack[Details],
@@ -219,8 +233,11 @@ class WriteMethods(ABC):
 
         The rest is released unless `final` is false. An `amount` needs a hold that credits one
         account, and is taken from the debited accounts in order. `postings` have the hold's signs.
+
+        With `force=True`, the part must be stated. It may exceed the hold, and the hold may have
+        ended. Whatever the hold does not reserve is debited like a forced transfer.
         """
-        part = _Part(amount, postings, final=final)
+        part = _Part(amount, postings, final=final, force=force)
         return await self._follow_up("capture", hold_id, part, id, timeout_s, details)
 
     async def void(
@@ -248,6 +265,7 @@ class WriteMethods(ABC):
         amount: AmountLike | None = None,
         postings: Iterable[Line | NewPosting] | None = None,
         hold_s: int | None = None,
+        force: bool = False,
         id: IdLike | None = None,
         timeout_s: float | None = None,
         **details: Unpack[Details],
@@ -257,7 +275,7 @@ class WriteMethods(ABC):
         An `amount` needs a hold with two accounts, including unused sources. `postings` have the
         hold's signs. Later follow-ups name the hold, not the increase. See also `transfer`.
         """
-        part = _Part(amount, postings, hold_s=hold_s)
+        part = _Part(amount, postings, hold_s=hold_s, force=force)
         return await self._follow_up("increase", hold_id, part, id, timeout_s, details)
 
     async def reverse(
@@ -266,6 +284,7 @@ class WriteMethods(ABC):
         *,
         amount: AmountLike | None = None,
         postings: Iterable[Line | NewPosting] | None = None,
+        force: bool = False,
         id: IdLike | None = None,
         timeout_s: float | None = None,
         **details: Unpack[Details],
@@ -275,7 +294,7 @@ class WriteMethods(ABC):
         An `amount` needs an original that credits one account, and returns to the debited accounts
         in reverse order. `postings` have the opposite signs of the original. See also `transfer`.
         """
-        part = _Part(amount, postings)
+        part = _Part(amount, postings, force=force)
         return await self._follow_up("reverse", transfer_id, part, id, timeout_s, details)
 
     async def _follow_up(
@@ -297,6 +316,7 @@ class WriteMethods(ABC):
                 amount=part.amount,
                 postings=None if part.postings is None else requested_postings(part.postings),
                 final=part.final,
+                force=part.force,
                 hold_s=part.hold_s,
                 operation_id=given,
                 **details,

@@ -60,7 +60,10 @@ def dry_result(node: BooksNode, decision: Decision, scope: Scope) -> OperationRe
     if decision.status is not None:
         postings = transfer_view(Recorded(_NO_RECEIPT, decision, 0), scope).postings
     error = decline_error(decision, scope, node.account_at_hand) if decision.reason else None
-    return OperationResult(**_fields(decision, error), dry_run=True, postings=postings)
+    forced = decision.operation.terms.options.force
+    return OperationResult(
+        **_fields(decision, error), dry_run=True, postings=postings, forced=forced
+    )
 
 
 async def explain_decline(node: BooksNode, decision: Decision, scope: Scope) -> DeclinedError:

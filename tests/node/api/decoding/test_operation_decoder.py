@@ -63,6 +63,7 @@ ODD = {
     "reference": ["", "r", "r" * 257],
     "original": [None, "", ID, "u\u0308"],
     "final": [True, False],
+    "force": [True, False, None, 1],
     "valid_until": ["2030-01-01T00:00:00Z"],
     "sources": [["b", "c"]],
     "up_to": ["5"],
