@@ -107,6 +107,8 @@ export interface ActivityQuery {
   to?: string;
   /** Only transfers whose memo contains this text, ignoring case */
   memo?: string;
+  /** Only transfers and follow-ups whose request had `force`, or only the others */
+  forced?: "true" | "false";
   /** The maximum number of items */
   limit?: number;
   /** The `next` cursor of the previous page */
@@ -219,6 +221,8 @@ export interface Entry {
   author?: string | null;
   /** debits, all or none, if an update has set `frozen` */
   freeze?: string;
+  /** True if the request had `force`. Omitted otherwise */
+  forced?: boolean;
 }
 
 /** A page of an account's entries. Pass `next` as `after` until `next` is null. */
@@ -345,6 +349,8 @@ export interface NamedCapture {
   postings?: NewPosting[];
   /** Default: true */
   final?: boolean;
+  /** Ignore floors, ceilings and freezes. Needs the right `force` and format 5. Default: false */
+  force?: boolean;
   /** The UUID or the text id of the hold or transfer */
   original: string;
 }
@@ -388,11 +394,13 @@ export interface NamedIncrease {
   postings?: NewPosting[];
   /** The new deadline, in seconds from now */
   hold_s?: number;
+  /** Ignore floors, ceilings and freezes. Needs the right `force` and format 5. Default: false */
+  force?: boolean;
   /** The UUID or the text id of the hold or transfer */
   original: string;
 }
 
-/** The void or the reversal of all or part of `original`. */
+/** The void of all or part of the hold `original`. */
 export interface NamedPart {
   /** A UUID, or text of up to 256 bytes such as "order-17", which is hashed */
   id?: string;
@@ -407,6 +415,27 @@ export interface NamedPart {
   /** A decimal string, such as "19.99". Never a number */
   amount?: string;
   postings?: NewPosting[];
+  /** The UUID or the text id of the hold or transfer */
+  original: string;
+}
+
+/** The reversal of all or part of `original`. */
+export interface NamedReversal {
+  /** A UUID, or text of up to 256 bytes such as "order-17", which is hashed */
+  id?: string;
+  /** An RFC 3339 time. From then on, the request is declined */
+  valid_until?: string;
+  /** The booking date */
+  date?: string;
+  memo?: string;
+  reference?: string;
+  /** Any JSON value, nested at most 32 levels deep. Integers must fit in 64 bits and numbers must be finite. NUL characters and duplicate keys are rejected */
+  metadata?: unknown;
+  /** A decimal string, such as "19.99". Never a number */
+  amount?: string;
+  postings?: NewPosting[];
+  /** Ignore floors, ceilings and freezes. Needs the right `force` and format 5. Default: false */
+  force?: boolean;
   /** The UUID or the text id of the hold or transfer */
   original: string;
 }
@@ -440,7 +469,7 @@ export interface NewItem {
   capture?: NamedCapture;
   void?: NamedPart;
   increase?: NamedIncrease;
-  reverse?: NamedPart;
+  reverse?: NamedReversal;
   /** A group with its own outcome */
   atomic?: NewOperation[];
 }
@@ -453,7 +482,7 @@ export interface NewOperation {
   capture?: NamedCapture;
   void?: NamedPart;
   increase?: NamedIncrease;
-  reverse?: NamedPart;
+  reverse?: NamedReversal;
 }
 
 /** One line of a transfer. A negative amount debits the account. */
@@ -493,6 +522,8 @@ export interface NewTransfer {
   /** The expected version of some accounts */
   if_version?: Record<string, number>;
   if_available?: Record<string, AvailableBounds>;
+  /** Ignore floors, ceilings and freezes. Needs the right `force` and format 5. Default: false */
+  force?: boolean;
 }
 
 /** The result of one operation. A recorded transfer has the fields of `Transfer`, and a recorded opening or update has the account in `state`. A dry run has no block. If `status` is "failed", there is only a `problem`. */
@@ -527,6 +558,8 @@ export interface OperationResult {
   available?: string | null;
   /** The explanation of a decline */
   detail?: string | null;
+  /** True if the request had `force`. Omitted otherwise */
+  forced?: boolean;
   /** The booking date */
   date?: string;
   memo?: string | null;
@@ -747,6 +780,8 @@ export interface StatementRow {
   author?: string | null;
   /** debits, all or none, if an update has set `frozen` */
   freeze?: string;
+  /** True if the request had `force`. Omitted otherwise */
+  forced?: boolean;
   /** `timestamp` in the statement's time zone */
   recorded: string;
   /** posted, held, captured, voided, expired, reversed or declined */
@@ -800,6 +835,8 @@ export interface Transfer {
   original_after?: OriginalState;
   requested?: Requested;
   group?: GroupPlace;
+  /** True if the request had `force`. Omitted otherwise */
+  forced?: boolean;
 }
 
 /** A page of transfers. Pass `next` as `after` until `next` is null. */
@@ -950,19 +987,20 @@ export interface TruncatedWebhook {
 export const RULES = {
   AccountQuery: {"at?": "string", "at_index?": "integer", "by?": "string", "consistency?": "string", "min_index?": "integer"},
   AccountsQuery: {"prefix?": "string", "match?": "string", "contains?": "string", "min_balance?": "string", "max_balance?": "string", "metadata?": "scalar{}", "at_index?": "integer", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
-  ActivityQuery: {"outcome?": "string", "account?": "string", "under?": "string", "metadata?": "scalar{}", "min_amount?": "string", "max_amount?": "string", "currency?": "string", "from?": "string", "to?": "string", "memo?": "string", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
+  ActivityQuery: {"outcome?": "string", "account?": "string", "under?": "string", "metadata?": "scalar{}", "min_amount?": "string", "max_amount?": "string", "currency?": "string", "from?": "string", "to?": "string", "memo?": "string", "forced?": "string", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
   AvailableBounds: {"min?": "string", "max?": "string"},
   EntriesQuery: {"from?": "string", "to?": "string", "by?": "string", "order?": "string", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
   EventsQuery: {"from?": "integer", "previous_hash?": "string", "user_prefix?": "string", "kind?": "string"},
-  NamedCapture: {"id?": "string", "valid_until?": "string", "date?": "string", "memo?": "string", "reference?": "string", "metadata?": "json", "amount?": "string", "postings?": "NewPosting[]", "final?": "boolean", "original": "string"},
+  NamedCapture: {"id?": "string", "valid_until?": "string", "date?": "string", "memo?": "string", "reference?": "string", "metadata?": "json", "amount?": "string", "postings?": "NewPosting[]", "final?": "boolean", "force?": "boolean", "original": "string"},
   NamedChange: {"id?": "string", "valid_until?": "string", "floor?": "string", "ceiling?": "string", "frozen?": "string", "closed?": "boolean", "keys?": "string[]", "threshold?": "integer", "metadata?": "json{}", "account": "string"},
-  NamedIncrease: {"id?": "string", "valid_until?": "string", "date?": "string", "memo?": "string", "reference?": "string", "metadata?": "json", "amount?": "string", "postings?": "NewPosting[]", "hold_s?": "integer", "original": "string"},
+  NamedIncrease: {"id?": "string", "valid_until?": "string", "date?": "string", "memo?": "string", "reference?": "string", "metadata?": "json", "amount?": "string", "postings?": "NewPosting[]", "hold_s?": "integer", "force?": "boolean", "original": "string"},
   NamedPart: {"id?": "string", "valid_until?": "string", "date?": "string", "memo?": "string", "reference?": "string", "metadata?": "json", "amount?": "string", "postings?": "NewPosting[]", "original": "string"},
+  NamedReversal: {"id?": "string", "valid_until?": "string", "date?": "string", "memo?": "string", "reference?": "string", "metadata?": "json", "amount?": "string", "postings?": "NewPosting[]", "force?": "boolean", "original": "string"},
   NewAccount: {"id?": "string", "valid_until?": "string", "account": "string", "currency": "string", "floor?": "string", "ceiling?": "string", "decimals?": "integer", "keys?": "string[]", "threshold?": "integer", "metadata?": "json{}"},
-  NewItem: {"open?": "NewAccount", "update?": "NamedChange", "transfer?": "NewTransfer", "capture?": "NamedCapture", "void?": "NamedPart", "increase?": "NamedIncrease", "reverse?": "NamedPart", "atomic?": "NewOperation[]"},
-  NewOperation: {"open?": "NewAccount", "update?": "NamedChange", "transfer?": "NewTransfer", "capture?": "NamedCapture", "void?": "NamedPart", "increase?": "NamedIncrease", "reverse?": "NamedPart"},
+  NewItem: {"open?": "NewAccount", "update?": "NamedChange", "transfer?": "NewTransfer", "capture?": "NamedCapture", "void?": "NamedPart", "increase?": "NamedIncrease", "reverse?": "NamedReversal", "atomic?": "NewOperation[]"},
+  NewOperation: {"open?": "NewAccount", "update?": "NamedChange", "transfer?": "NewTransfer", "capture?": "NamedCapture", "void?": "NamedPart", "increase?": "NamedIncrease", "reverse?": "NamedReversal"},
   NewPosting: {"account": "string", "amount": "string", "currency": "string"},
-  NewTransfer: {"id?": "string", "valid_until?": "string", "date?": "string", "memo?": "string", "reference?": "string", "metadata?": "json", "from?": "string", "sources?": "string[]", "to?": "string", "amount?": "string", "up_to?": "string", "at_least?": "string", "currency?": "string", "postings?": "NewPosting[]", "hold_s?": "integer", "if_version?": "integer{}", "if_available?": "AvailableBounds{}"},
+  NewTransfer: {"id?": "string", "valid_until?": "string", "date?": "string", "memo?": "string", "reference?": "string", "metadata?": "json", "from?": "string", "sources?": "string[]", "to?": "string", "amount?": "string", "up_to?": "string", "at_least?": "string", "currency?": "string", "postings?": "NewPosting[]", "hold_s?": "integer", "if_version?": "integer{}", "if_available?": "AvailableBounds{}", "force?": "boolean"},
   PageQuery: {"limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
   ReadQuery: {"consistency?": "string", "min_index?": "integer"},
   ReferenceQuery: {"reference": "string", "follow_ups?": "string", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
