@@ -22,7 +22,7 @@ class BlockApplier:
 
     def apply(self, block: Block, applied: AppliedBlock) -> Sequence[bytes]:
         """Apply the next committed block, and return the ids of its transactions."""
-        ids = self._recent.add(block, applied.ids is None)
+        ids = self._recent.add(block, applied.ids)
         if self._recent.duplicate is not None:
             self._raft.raise_alarm(str(self._recent.duplicate))
         if self._changes:
