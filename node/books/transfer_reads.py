@@ -45,6 +45,7 @@ from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import NodeReceipt
 from bitnexus.storage.index.recent import Place, id_of
 from bitnexus.storage.index.subjects import (
+    FORCED,
     REFERENCE,
     TRANSFER,
 )
@@ -249,21 +250,24 @@ class TransferReader:
     ) -> tuple[Encoded, Place | None]:
         """Return the newest transfers before a position, and the position to continue before.
 
-        The date index lists the declines. Otherwise this method scans the blocks backwards. A page
-        can be short without being the last page.
+        The index lists the forced operations, and the date index lists the declines. Otherwise this
+        method scans the blocks backwards. A page can be short without being the last page.
         With `accounts`, it returns only the transfers that name one of them, and their follow-ups.
         """
         budget = search_budget()
-        candidates = (
-            self._declines(before, accounts, min(limit, STEP_ROWS))
-            if is_declined
-            else self._backwards(before, limit, accounts, is_declined=is_declined)
-        )
+        candidates: AsyncGenerator[_Candidate]
+        if wanted.is_forced:
+            candidates = self._decisions.listed(FORCED, Place(0, 0), before, limit, is_down=True)
+        elif is_declined:
+            candidates = self._declines(before, accounts, min(limit, STEP_ROWS))
+        else:
+            candidates = self._backwards(before, limit, accounts, is_declined=is_declined)
 
         async def is_match(recorded: Recorded, related: DecisionSet) -> bool:
             await charge(_scope_check_bytes(recorded))
             return (
-                (not accounts or not set(accounts).isdisjoint(await _named(recorded, related)))
+                is_declined in {None, recorded.decision.reason is not None}
+                and (not accounts or not set(accounts).isdisjoint(await _named(recorded, related)))
                 and await self.is_shown(recorded, scope, related)
                 and await wanted.matches(recorded, related)
             )

@@ -13,7 +13,7 @@ from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.protocol.batch_limits import MAX_BATCH_TRANSACTIONS
 from bitnexus.node.protocol.input.account_requests import (
-    Booking,
+    NewReversal,
     NewTransfer,
     encode_follow_up,
     encode_transfer,
@@ -169,7 +169,7 @@ async def _inherit_in_one_block(node):
 def signed(body, cluster_id):
     """Add the most signatures to a transfer, or to the reversal of `original`."""
     if "original" in body:
-        raw = encode_follow_up("reverse", body["original"], Booking(id=body["id"]))
+        raw = encode_follow_up("reverse", body["original"], NewReversal(id=body["id"]))
     else:
         raw = encode_transfer(msgspec.convert(body, NewTransfer))
     (raw,) = sign_all(cluster_id, [raw], KEYRING)
@@ -272,7 +272,7 @@ def _write_cases(cluster_id):
         + cases([{"transfers": conflicts}], (409,)),
         "recordOperations": cases([*lists, listed("transfer", HEAVY * 8)], MAY_BE_REFUSED)
         + cases(_reused_ids(), (*MAY_BE_REFUSED, 409, 422, 503)),  # 503 if partly recorded
-        "captureHold": parts(final=False),
+        "captureHold": parts(final=False) + parts(final=False, force=True),
         "voidHold": parts(),
         "increaseHold": parts(**HOLD),
         "reverseTransfer": [Case("c:paid", body=heavy)],
@@ -285,7 +285,7 @@ def _write_cases(cluster_id):
             Case("other", body=member, statuses=(404,)),
         ],
         "transferLeadership": cases([{"to": "node1"}], (422,)),
-        "upgradeChain": [Case(), *cases([{"to": 4}])],
+        "upgradeChain": [Case(), *cases([{"to": 5}])],
         "setRecoveryKey": cases([{"public_key": KEYS[1]}]),
         "confirmClock": [Case()],
     }

@@ -38,6 +38,7 @@ COSTLY_SEARCHES = [
     {"memo": "\1" * 1023 + "a"},
     {"max_amount": "0", "currency": costly_ledger.CURRENCY},
     {"max_amount": "0", "outcome": "declined"},
+    {"max_amount": "0", "forced": "true"},
 ]
 """Searches of the whole ledger that find nothing, so that only the budget ends their pages."""
 
@@ -52,11 +53,14 @@ def limits_of(route, case):
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def stage(tmp_path_factory):
-    tokens = {"admin": (ALL_RIGHTS, ()), "reader": (frozenset({Right.READ}), ["c:*"])}
+    tokens = {
+        "admin": (ALL_RIGHTS | {Right.FORCE}, ()),
+        "reader": (frozenset({Right.READ}), ["c:*"]),
+    }
     running = running_cluster(tmp_path_factory.mktemp("costly"), 1, tokens=tokens)
     async with running as cluster, AsyncExitStack() as stack:
         node, (admin, reader) = cluster.nodes["node1"], cluster.secrets.values()
-        await node.switch_format(4, timeout_s=60)
+        await node.switch_format(5, timeout_s=60)
         meter = WorkMeter(stack.enter_context(pytest.MonkeyPatch.context()))
         server = await cluster.serve("node1")
         client = http_client(server.url, headers=bearer(admin), timeout=600)

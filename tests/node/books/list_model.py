@@ -86,6 +86,7 @@ class History:
         for _ in range(batches):
             await self._send(ledger, [self._draw() for _ in range(self.random.randint(1, 5))])
         await self._release_and_reserve_again(ledger)
+        await self._capture_beyond_the_hold(ledger)
         for number in range(6):
             user, kind = self.random.choice(USERS), f"kind-{number % 4}"
             payload = {"amount": "1", "currency": "kWh"}
@@ -177,17 +178,28 @@ class History:
         too_much = {"postings": _pair("ada", "shop", TOO_MUCH)}
         await self._send(ledger, [("increase", hold, too_much), ("increase", hold, share)])
 
+    async def _capture_beyond_the_hold(self, ledger):
+        """Exceed one payer's share of a hold that stays open, and capture a voided hold."""
+        bill = {"postings": _pair("ada", "shop", 3) + _pair("bob", "shop", 2), "hold_s": 9_999}
+        await self._send(ledger, [("transfer", None, bill), ("transfer", None, bill)])
+        kept, voided = self.rows[-2:]
+        excess = {"postings": _pair("bob", "shop", 9), "final": False, "force": True}
+        await self._send(ledger, [("void", voided, {}), ("capture", kept, excess)])
+        await self._send(ledger, [("capture", voided, excess)])
+
     def _draw(self):
         """Return a method, an original and the arguments. About a third is declined."""
         random, request = self.random, self._texts()
         method = random.choice(["transfer", "transfer", *ORIGINALS])
         amount, payer = random.choice([2, 3, 3, 3, TOO_MUCH]), random.choice(PAYERS)
+        if method != "void" and amount != TOO_MUCH and random.random() < 0.3:
+            request["force"] = True
         originals = [row for row in self.rows if row.result.kind in ORIGINALS.get(method, ())]
         if originals:
             parts = [{}, {"amount": amount}, {"postings": _pair(payer, "shop", amount)}]
             if method == "reverse":
                 parts[2] = {"postings": _pair("shop", payer, amount)}
-            request |= random.choice(parts[method == "increase" :])
+            request |= random.choice(parts[method == "increase" or "force" in request :])
             if method == "capture":
                 request["final"] = random.random() < 0.3
             return method, random.choice(originals[-6:]), request
@@ -227,6 +239,10 @@ def _has_memo(row):
     return next(filter(None, (one.request.get("memo") for one in row.line)), None) == "tea"
 
 
+def _is_forced_for_bob(row):
+    return "force" in row.request and not row.is_declined and "bob" in row.named
+
+
 SEARCHES = [
     ({}, lambda _: True),
     ({"outcome": "accepted"}, lambda row: not row.is_declined),
@@ -236,6 +252,9 @@ SEARCHES = [
     ({"under": "ada"}, lambda row: not row.changed.isdisjoint({"ada", "ada:bonus"})),
     ({"metadata.card": "k1"}, _has_card),
     ({"memo": "tea"}, _has_memo),
+    ({"forced": "true"}, lambda row: "force" in row.request),
+    ({"forced": "true", "outcome": "accepted", "account": "bob"}, _is_forced_for_bob),
+    ({"forced": "false"}, lambda row: "force" not in row.request),
     ({"min_amount": str(TOO_MUCH), "currency": "EUR"}, lambda row: TOO_MUCH in row.amounts),
     ({"min_amount": "3", "max_amount": "3"}, lambda row: 3 in row.amounts),
     ({"to": "2020-01-01"}, lambda row: row.result.date <= "2020-01-01"),

@@ -10,6 +10,7 @@ import pytest
 from bitnexus import DeclinedError, LedgerClient
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.books import all_follow_ups, decision_sets, hold_reads, read_budget
+from bitnexus.node.protocol.rights import Right
 from bitnexus.testing import AsyncMemoryLedger
 from tests.node.books.list_model import History
 from tests.node.books_stage import served_books
@@ -82,7 +83,9 @@ async def test_lists_in_memory_equal_the_model(seed, monkeypatch):
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_lists_of_a_node_with_a_date_index_equal_the_model(seed, monkeypatch, tmp_path):
     async with (
-        served_books(tmp_path, size=1, initial_chain_format=4) as books,
+        served_books(
+            tmp_path, {"admin": (frozenset(Right), ())}, 1, initial_chain_format=5
+        ) as books,
         LedgerClient(books.url, token=books.tokens["admin"], timeout_s=120) as ledger,
     ):
         await check_all(ledger, seed, monkeypatch, every_size if seed else lambda _: [1, 3])

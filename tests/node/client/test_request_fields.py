@@ -18,6 +18,7 @@ OPTIONAL = {
     "memo": "Lunch",
     "reference": "invoice-4",
     "metadata": {"table": 7},
+    "force": True,
     "hold_s": 60,
     "if_version": {"ada": 3},
     "if_available": {"ada": {"min": "5"}},
