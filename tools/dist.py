@@ -1,6 +1,6 @@
 """Builds the files of a release in `dist/`: `./tools/dev dist`. It publishes nothing.
 
-The C libraries use no Python header, so one wheel per processor serves every Python version.
+The library for storage faults uses no Python header, so a wheel serves every Python version.
 The wheels are built from the source archive, which proves it complete.
 """
 
@@ -11,13 +11,12 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import tomllib
 from pathlib import Path
 from typing import Final
 
 from bitnexus.node import VERSION
 from tools import manual
-from tools.environment import ROOT
+from tools.environment import PRELOADED_SOURCE, ROOT
 
 PROCESSORS: Final = ("x86_64", "aarch64")
 GLIBC_MINOR: Final = 17
@@ -65,7 +64,7 @@ def main() -> None:
 
 def build_python_packages(source: Path, output: Path) -> None:
     """Build and check both source archives, the client's wheel and a wheel for each processor."""
-    # `CC=false` omits the optional extensions, whose file names would bind one Python version.
+    # `CC=false` omits the optional library, whose file name would bind one Python version.
     build = ("env", "CC=false", sys.executable, "-m", "build", "--no-isolation", "--outdir", output)
     _run(source, *build, "tools/client")
     _run(source, *build, ".")
@@ -77,26 +76,23 @@ def build_python_packages(source: Path, output: Path) -> None:
 
 
 def _build_wheel(template: Path, processor: str) -> None:
-    """Write a copy of the wheel that contains the C libraries for a processor."""
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
+    """Write a copy of the wheel that contains the library for storage faults."""
     wheel, output = (sys.executable, "-m", "wheel"), template.parent
     tag = f"py3-none-manylinux_2_{GLIBC_MINOR}_{processor}"
     with tempfile.TemporaryDirectory() as scratch:
         _run(output, *wheel, "unpack", "--dest", scratch, template)
         (tree,) = Path(scratch).iterdir()
-        for library in project["tool"]["setuptools"]["ext-modules"]:
-            # Python's own flags give every other build of the library `-fwrapv`.
-            flags = (*library["extra-compile-args"], "-fwrapv", "-fstack-protector-strong", "-fPIC")
-            built = tree.joinpath(*library["name"].split(".")).with_suffix(".so")
-            files = (*library["sources"], "-shared", "-o", built)
-            _run(tree / "bitnexus", f"{processor}-linux-gnu-gcc", *flags, *files)
+        # Python's own flags give every other build of the library `-fwrapv`.
+        flags = ("-O2", "-fwrapv", "-fstack-protector-strong", "-fPIC", "-shared")
+        files = (PRELOADED_SOURCE, "-o", Path(PRELOADED_SOURCE).with_suffix(".so"))
+        _run(tree / "bitnexus", f"{processor}-linux-gnu-gcc", *flags, *files)
         (metadata,) = tree.glob("*.dist-info/WHEEL")
         metadata.write_text(re.sub(r"(?m)^Tag: .*", f"Tag: {tag}", metadata.read_text()))
         _run(output, *wheel, "pack", tree)
     report = _run(output, sys.executable, "-m", "auditwheel", "show", *output.glob(f"*-{tag}.whl"))
     found = re.search(rf'platform\s+tag:\s+"manylinux_2_(\d+)_{processor}"', report)
     if not found or int(found[1]) > GLIBC_MINOR:
-        sys.exit(f"tools/dist: the C libraries do not fit the tag {tag}:\n{report}")
+        sys.exit(f"tools/dist: the library does not fit the tag {tag}:\n{report}")
 
 
 def _run(directory: Path, *command: str | Path) -> str:

@@ -49,7 +49,7 @@ VIEW_TWINS: Final = (
     "tests/storage/postgres/test_entries_page.py",
     "tests/storage/postgres/test_view_twins.py",
 )
-"""Compare the functions of `node/books/account_views.py` with their twins in C and SQL."""
+"""Compare the functions of `node/books/account_views.py` with their twins in SQL."""
 OTHER_TWINS: Final = (
     "tests/cluster/offline/test_copies_of_authors.py::test_postgres_returns_each_author",
     "tests/storage/postgres/test_search_sql.py::test_id_to_uuid_equals_the_python_function",

@@ -14,7 +14,7 @@ from tests.programs import require_commit, require_program
 from tests.tools.environments import new_environment, pip
 from tools import dist
 from tools.manual import copy_tracked_files
-from tools.packages import LAYERS, pay_with_c_library, run
+from tools.packages import LAYERS, run
 
 STORAGE_FAULTS = """
 name = "disk"
@@ -49,23 +49,17 @@ def programs(built):
 
 
 @pytest.mark.parametrize(("processor", "elf_machine"), [("x86_64", 62), ("aarch64", 183)])
-def test_each_wheel_has_the_libraries_for_its_processor(built, processor, elf_machine):
+def test_each_wheel_has_the_library_for_its_processor(built, processor, elf_machine):
     (wheel,) = built.glob(f"*-py3-none-manylinux_2_17_{processor}.whl")
     with ZipFile(wheel) as archive:
         libraries = [name for name in archive.namelist() if name.endswith(".so")]
-        assert {"bitnexus/consensus/_compiled.so", "bitnexus/cluster/chaos/sites/_disk.so"} == {
-            *libraries
-        }
+        assert ["bitnexus/cluster/chaos/sites/_disk.so"] == libraries
         assert {elf_machine} == {archive.read(library)[18] for library in libraries}
 
 
 def test_keys_below_docs_are_not_packaged(built):
     with tarfile.open(*built.glob("bitnexus_ledger-*.tar.gz")) as archive:
         assert [] == [name for name in archive.getnames() if name.endswith(".key")]
-
-
-def test_the_wheel_pays_with_its_c_library(programs, tmp_path):
-    assert "posted with the C library" in pay_with_c_library(programs, tmp_path)
 
 
 def test_the_wheel_injects_storage_faults(programs, tmp_path):

@@ -34,7 +34,7 @@ def move_checkout(monkeypatch, root):
 def checkout(tmp_path, monkeypatch):
     """A directory with the files from which an environment is built."""
     root = tmp_path / "checkout"
-    for name in ("pyproject.toml", *environment.SOURCES_IN_C, *environment.LOCKS):
+    for name in ("pyproject.toml", environment.PRELOADED_SOURCE, *environment.LOCKS):
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(f"# {name}\n")
     move_checkout(monkeypatch, root)
@@ -89,7 +89,7 @@ def test_the_second_time_does_nothing(prepared, recorder):
     recorder.take()
 
 
-@pytest.mark.parametrize("name", ["pyproject.toml", "consensus/_accounts.c"])
+@pytest.mark.parametrize("name", ["pyproject.toml", "cluster/chaos/sites/_disk.c"])
 def test_a_changed_project_reinstalls_only_the_project(checkout, prepared, recorder, name):
     (checkout / name).write_text("# changed\n")
     prepare(with_tests=False)

@@ -40,7 +40,7 @@ def _trade(operations: OperationList, number: int) -> None:
 
 
 def _payment(operations: OperationList, number: int) -> None:
-    """Pay an amount and a fee. In a plain batch, the C library decides both transfers."""
+    """Pay an amount and a fee."""
     payer, payee = f"{number % _TRADERS}:EUR", f"{(number + 1) % _TRADERS}:EUR"
     operations.transfer(payer, payee, "6", "EUR", id=f"payment-{number}")
     operations.transfer(payer, "clearing:EUR", "0.1", "EUR", id=f"payment-{number}:fee")

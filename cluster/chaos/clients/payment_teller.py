@@ -118,7 +118,7 @@ class PaymentTeller(Teller):
         return linked(members)
 
     def _simple_batch(self) -> list[BankRequest]:
-        """Return enough simple transfers for the C library, among accounts without keys."""
+        """Return several simple transfers among accounts without keys."""
         legs = [self._random.sample(("bank", "bank", "ada", "eve"), 2) for _ in range(8)]
         return [
             self._transfer(postings_between(source, target, "1"), **self._date())

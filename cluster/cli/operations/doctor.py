@@ -29,7 +29,6 @@ from bitnexus.cluster.offline.backup import open_to_read
 from bitnexus.cluster.offline.chain_builder import roster_of
 from bitnexus.cluster.offline.force_recovery import NO_RECOVERY_KEY
 from bitnexus.cluster.output import counted, print_result
-from bitnexus.consensus import compiled
 from bitnexus.consensus.membership.members import GenesisError, genesis_block
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node import VERSION
@@ -104,8 +103,8 @@ def doctor_command(
 ) -> None:
     """Diagnose a node, its host and its cluster. Exits with 0 if it finds no problem.
 
-    Checks the configuration, file permissions, certificate, disk, ports, limits, versions, the C
-    extension and the cluster health that the node reports. Changes nothing.
+    Checks the configuration, file permissions, certificate, disk, ports, limits, versions and the
+    cluster health that the node reports. Changes nothing.
 
     Exits with code 1 if it finds a problem. If the node requires a token and BITNEXUS_TOKEN is not
     set, the cluster check covers only readiness. With the right administer, the command also
@@ -124,8 +123,7 @@ def examine(data_dir: Path, *, timeout_s: float) -> list[CheckResult]:
             tls_context(config.tls_certificate, config.tls_key)
     except (ConfigError, GenesisError, IdentityError) as error:
         return [
-            CheckResult("configuration", Severity.TROUBLE, f"{error}{_directory_hint(data_dir)}"),
-            _compiled_part(),
+            CheckResult("configuration", Severity.TROUBLE, f"{error}{_directory_hint(data_dir)}")
         ]
     reported = _node(config, bootstrap, timeout_s=timeout_s)
     has_listed_tokens = any(one.check == "tokens" for one in reported)
@@ -137,7 +135,6 @@ def examine(data_dir: Path, *, timeout_s: float) -> list[CheckResult]:
         *_disk(config),
         *_memory(config, bootstrap),
         _open_files(),
-        _compiled_part(),
         *reported,
     ]
 
@@ -231,16 +228,6 @@ def _open_files() -> CheckResult:
         return CheckResult("open files", Severity.WELL, text)
     text += f". For many clients, set `ulimit -n {ENOUGH_FILES}` or systemd's LimitNOFILE="
     return CheckResult("open files", Severity.ADVICE, text)
-
-
-def _compiled_part() -> CheckResult:
-    if compiled.LIBRARY is not None:
-        return CheckResult("compiled", Severity.WELL, "the C extension is installed")
-    text = (
-        "the C extension is missing or outdated, so blocks and transfers take more CPU time. "
-        "Install a C compiler and the Python headers, then rebuild and reinstall bitnexus-ledger"
-    )
-    return CheckResult("compiled", Severity.ADVICE, text)
 
 
 def _file_tokens(clients: Iterable[ApiClient]) -> Iterator[CheckResult]:

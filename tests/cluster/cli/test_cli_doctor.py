@@ -131,17 +131,9 @@ def test_doctor_does_not_advise_starting_a_node_that_a_peer_has_refused(folder):
     assert "node2 reports that the key" in findings(folder, ExitCode.FAILED)["node"]["text"]
 
 
-@pytest.mark.parametrize(("library", "state"), [(object(), "well"), (None, "advice")])
-def test_doctor_reports_the_compiled_part_even_without_a_node(
-    tmp_path, monkeypatch, library, state
-):
-    monkeypatch.setattr(doctor.compiled, "LIBRARY", library)
-    assert state == findings(tmp_path, ExitCode.FAILED)["compiled"]["state"]
-
-
 def test_a_directory_without_a_node_is_a_configuration_problem(tmp_path, folder):
     found = findings(tmp_path, ExitCode.FAILED)
-    assert ["configuration", "compiled"] == list(found)
+    assert ["configuration"] == list(found)
     assert found["configuration"]["text"].endswith(
         f"specify a node's data directory, such as {folder}"
     )
