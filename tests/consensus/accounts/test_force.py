@@ -3,6 +3,7 @@
 Every table starts with the accounts bank (no floor), ada (100.00), bob (10.00), shop and fees.
 """
 
+import json
 from uuid import UUID
 
 import pytest
@@ -13,6 +14,7 @@ from bitnexus.consensus.accounts.results import Amounts, StatusChange, TransferS
 from bitnexus.consensus.block import InvalidBlockError
 from bitnexus.consensus.decisions import ITEMIZED, decode_stored
 from bitnexus.consensus.payload import ENCODER, InvalidTransactionError
+from tests.consensus.accounts.format_5_chain import vectors
 from tests.consensus.accounts.memory_books import MemoryBooks
 from tests.consensus.accounts.payment_tables import (
     START,
@@ -22,6 +24,7 @@ from tests.consensus.accounts.payment_tables import (
     requests_of,
     run,
 )
+from tests.house_rules import ROOT
 
 HUGE = "6" + "0" * 35
 TABLES = {
@@ -198,6 +201,10 @@ def test_table(title):
 def test_an_invalid_forced_request_names_its_cause(request_text, message):
     with pytest.raises(InvalidTransactionError, match=message):
         build(f"{request_text} force=yes")
+
+
+def test_the_vectors_are_unchanged():
+    assert json.loads((ROOT / "tests/vectors/forced.json").read_text()) == vectors()
 
 
 def test_force_has_one_encoding():
