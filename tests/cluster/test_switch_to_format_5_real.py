@@ -41,4 +41,4 @@ async def test_a_hold_of_the_old_release_is_captured_after_the_switch(tmp_path, 
     await verify(NEW, cluster.data_dirs["node1"])
     code, output = await bitnexus(old, "verify", "--data-dir", cluster.data_dirs["node1"])
     assert code, output
-    print(output)
+    assert "a newer release wrote it" in output

@@ -197,17 +197,9 @@ class WriteMethods(ABC):
         """
         with self._validating():
             warn_if_ambiguous(id)
+            moved = source, target, amount, currency, postings
             raw = operations.transfer_operation(
-                requested_movement(
-                    source,
-                    target,
-                    amount,
-                    currency,
-                    postings,
-                    up_to=up_to,
-                    at_least=at_least,
-                    force=force,
-                ),
+                requested_movement(*moved, up_to=up_to, at_least=at_least, force=force),
                 hold_s=hold_s,
                 if_version=if_version,
                 if_available=if_available,
