@@ -1,7 +1,7 @@
 """The accounts that an operation names, by role.
 
 Rights, budgets, dry runs and the disclosures of proofs use these lists. A new field that names an
-account must be added to `parties_of`.
+account must be added to `parties_of` and `accounts_named`.
 """
 
 from collections.abc import Sequence
@@ -33,11 +33,6 @@ class Parties(msgspec.Struct, frozen=True, gc=False):
     """The account that is opened or updated."""
 
     @property
-    def count(self) -> int:
-        """The number of postings, sources and conditions. The verdict `too_large` depends on it."""
-        return len(self.debited) + len(self.credited) + len(self.observed)
-
-    @property
     def names(self) -> set[str]:
         """The accounts of all roles."""
         return {*self.debited, *self.credited, *self.observed, *self.managed}
@@ -58,13 +53,23 @@ def parties_of(operation: Operation) -> Parties:
         if options.draw is not None:
             debited += options.draw.sources
             credited.append(options.draw.target)
-    elif isinstance(terms, Open | Update):
+    elif type(terms) is Open or type(terms) is Update:
         return Parties((), (), (), [operation.user_id])
     else:
         postings = options.postings
     for posting in postings:
         (debited if posting.amount[:1] == "-" else credited).append(posting.account)
     return Parties(debited, credited, observed)
+
+
+def accounts_named(operation: Operation) -> int:
+    """Count the postings, the sources and the conditions. The verdict `too_large` depends on it."""
+    terms = operation.terms
+    options = terms.options
+    if type(terms) is not TransferTerms:
+        return len(options.postings)
+    count = len(terms.postings) + len(terms.if_version) + len(options.if_available)
+    return count if options.draw is None else count + len(options.draw.sources) + 1
 
 
 def owners_of(follow_up: FollowUp, original: Decision) -> list[str]:

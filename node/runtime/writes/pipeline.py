@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol, TypedDict
 
 from bitnexus.consensus.accounts.operations import Operation, decode_operation, required_format
-from bitnexus.consensus.accounts.parties import Parties, parties_of
+from bitnexus.consensus.accounts.parties import parties_of
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.protocol.input.operation_lists import Draft
@@ -88,10 +88,10 @@ class Admission:
         self._node = node
         self._timeout_s = timeout_s
 
-    def charge(self, operation: Operation, parties: Parties, size_bytes: int) -> None:
+    def charge(self, operation: Operation, size_bytes: int) -> None:
         """Do the part of the check that never waits. Raises InvalidTransactionError."""
         if self.is_list:
-            self.budget.charge(operation, parties, size_bytes)
+            self.budget.charge(operation, size_bytes)
 
     async def complete(self, operation: Operation) -> None:
         """Check an operation against the chain. Raises ChainFormatError, or like `charge`."""
@@ -105,7 +105,7 @@ class Admission:
         for draft in drafts:
             operation = decode_operation(draft.raw)
             if self.is_list:
-                self.charge(operation, parties_of(operation), len(draft.raw))
+                self.charge(operation, len(draft.raw))
             if fault := await self.locks.fault(operation, reopen=draft.source.reopen):
                 raise InvalidTransactionError("through", reopen_advice(fault))
             await self.complete(operation)

@@ -9,7 +9,7 @@ import asyncio
 from typing import Final, NamedTuple, Protocol
 
 from bitnexus.consensus.accounts.operations import FollowUp, Operation
-from bitnexus.consensus.accounts.parties import Parties, parties_of
+from bitnexus.consensus.accounts.parties import Parties, accounts_named
 from bitnexus.consensus.accounts.results import Decision, decode_decision
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.books.account_reads import AccountReader
@@ -72,10 +72,10 @@ class WriteBudget:
         self._metadata: dict[str, tuple[int, int]] = {}
         """For each account, the number of its results and the size of its largest metadata."""
 
-    def charge(self, operation: Operation, parties: Parties, size_bytes: int) -> None:
+    def charge(self, operation: Operation, size_bytes: int) -> None:
         """Add an operation of this size and the accounts that it names."""
         self._count += 1
-        self._spend(operation.id, size_bytes + ACCOUNT_BYTES * parties.count)
+        self._spend(operation.id, size_bytes + ACCOUNT_BYTES * accounts_named(operation))
 
     async def charge_reads(self, operation: Operation, parties: Parties) -> None:
         """Add the original of a follow-up, or the metadata of an opened or updated account."""
@@ -127,7 +127,7 @@ class WriteBudget:
         decision, size_bytes, status = stored
         if status is not None:
             self.looked_up[original] = status
-        size_bytes += ACCOUNT_BYTES * parties_of(decision.operation).count
+        size_bytes += ACCOUNT_BYTES * accounts_named(decision.operation)
         if decision.reason is None and isinstance(terms := decision.operation.terms, FollowUp):
             size_bytes += await self._original_bytes(terms.original)  # the hold of a capture
         self._originals[original] = size_bytes

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from bitnexus.cluster.chaos.clients.payment_teller import linked
 from bitnexus.cluster.chaos.clients.teller import postings_between
-from bitnexus.consensus.accounts import blocks, checks, follow_ups, groups, rules, sources
+from bitnexus.consensus.accounts import blocks, checks, follow_ups, groups, rules, runs, sources
 from bitnexus.consensus.accounts.operations import NO_OPTIONS, Capture, Reverse
 from bitnexus.consensus.accounts.tail import Tail
 from bitnexus.node.member import intake
@@ -39,7 +39,7 @@ def forgets_the_remainder(kind):
         def original(terms, transfer, state, books):
             found = right(terms, transfer, state, books)
             whole = right(terms, transfer, state and replace(state, remainder=None), books)
-            return found._replace(remaining=whole.remaining) if type(terms) is kind else found
+            return replace(found, remaining=whole.remaining) if type(terms) is kind else found
 
         return original
 
@@ -143,7 +143,7 @@ PAYMENT_DEFECTS = (
     ),
     payment_defect(
         "a group is sealed without its contested id",
-        (QUEUES_SINGLY, (blocks, "check_group", replaced(lambda _operations: None))),
+        (QUEUES_SINGLY, (runs, "check_group", replaced(lambda *_: None))),
         "incomplete or reordered",
         script=sends(contests_a_member),
         fixed=DISTANT,

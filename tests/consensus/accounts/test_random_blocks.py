@@ -18,7 +18,7 @@ from bitnexus.consensus.accounts.operations import (
 from bitnexus.consensus.accounts.results import states_in
 from bitnexus.consensus.block import InvalidBlockError
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.member.forward_checks import valid_operation
+from bitnexus.node.member.forward_checks import check_request
 from bitnexus.node.protocol.input.operations import open_operation
 from tests.consensus.accounts.format_2_history import is_valid
 from tests.consensus.accounts.memory_books import PARENT, SEALER, MemoryBooks, pay
@@ -78,7 +78,7 @@ def test_a_requested_expiry_is_invalid():
     terms = Expire(original=hold[3:19])
     request = encode_operation(terms, operation_id=bytes(16), user_id=scope_of(terms))
     builder = BlockBuilder([request], books, timestamp_us=10**6, salts=SEALER.salts(PARENT, 1))
-    assert not builder.finish(valid_operation).decisions
+    assert not builder.finish(check_request).decisions
     assert builder.invalid == [bytes(16)]
 
 
