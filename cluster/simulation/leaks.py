@@ -27,6 +27,7 @@ CACHES: Final = {
     "ExpirySchedule._next_holds": "EXPIRIES_PER_BLOCK",
     "SignatureChecks._newer": "REMEMBERED",
     "SignatureChecks._older": "REMEMBERED",
+    "Tail._accounts": "_SPARE_ACCOUNTS",
 }
 """The collections that an idle member keeps, each with the constant that limits its length."""
 KEPT: Final = frozenset(
@@ -67,7 +68,7 @@ def leftovers(machine: Machine, members: Container[object]) -> list[str]:
                 continue
             count = _count_entries(value, members)
             limit = getattr(sys.modules[owner.__module__], CACHES[name]) if name in CACHES else 0
-            if count > limit:
+            if count > max(limit, 0):
                 found.append(f"{count} in {name}")
             elif isinstance(value, dict) and not limit:
                 parts += value.values()

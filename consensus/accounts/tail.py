@@ -171,11 +171,11 @@ class Tail:
         else:
             self._ids.clear()
             self._lock = None
+        if len(self._accounts) > _SPARE_ACCOUNTS + 2 * len(self._ids):
+            self._drop_applied_accounts()
         if not changes.decisions:
             return AppliedBlock(changes.ids)
         self._count(len(changes.decisions), changes.declined)
-        if len(self._accounts) > _SPARE_ACCOUNTS + 2 * len(self._ids):
-            self._drop_applied_accounts()
         return AppliedBlock(changes.ids, changes.states, changes)
 
     def _drop_applied_accounts(self) -> None:
