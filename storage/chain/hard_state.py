@@ -70,6 +70,7 @@ def read_durable_state(environment: Environment, txn: Transaction) -> WriteMarke
         changes=_read_changes(environment, txn),
         is_restored=txn.get(RESTORED_KEY, db=databases[META]) is not None,
         owner=None if marker is None else marker.owner,
+        journal=None if marker is None else marker.journal,
     )
     if marker is not None and not marker.has_state_of(rows):
         what = (

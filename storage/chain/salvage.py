@@ -13,7 +13,7 @@ chains, row locations spill to a temporary directory, so each block needs 8 byte
 import shutil
 from array import array
 from collections.abc import Container, Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -28,6 +28,7 @@ from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.contract import StoredHeader
 from bitnexus.storage.chain.hard_state import RESTORED_KEY, put_changes, put_hard_state
 from bitnexus.storage.chain.history import completed_by
+from bitnexus.storage.chain.journaled import journal_in, marker_after
 from bitnexus.storage.chain.rows import (
     LAYOUT,
     NODE,
@@ -60,6 +61,7 @@ from bitnexus.storage.lmdb.environment import (
     sync_directory,
 )
 from bitnexus.storage.lmdb.free_space import check_free
+from bitnexus.storage.lmdb.journal import JournalRow
 from bitnexus.storage.lmdb.pages import LEAF, META_PAGE, Item, Meta, PageFile
 from bitnexus.storage.lmdb.progress import reporting_progress
 from bitnexus.storage.paths import exists
@@ -118,6 +120,8 @@ class Salvage:
         self._headers = _Places()
         self._bodies = _Places()
         self._fetched: dict[bytes, Block] = {genesis.hash: genesis}
+        self._journaled: list[bytes] = []
+        """The values from the journal. Their locations follow the last page of the file."""
         with reporting_progress(path):
             self._begin(self._scan(), needed=())
 
@@ -326,6 +330,8 @@ class Salvage:
 
     def _value(self, place: int) -> bytes:
         page, position = place >> _POSITION_BITS, place & (1 << _POSITION_BITS) - 1
+        if page >= self._pages.count:
+            return self._journaled[place - (self._pages.count << _POSITION_BITS)]
         item = next(islice(self._pages.items(page), position, None), None)
         return b"" if item is None else self._pages.value(item)
 
@@ -348,7 +354,33 @@ class Salvage:
                     markers += [] if marker is None else [marker]
                 elif len(item.key) == NUMBER.size:
                     self._note(page << _POSITION_BITS | position, item)
-        return self._last(markers, strays)
+        return self._add_journal(self._last(markers, strays))
+
+    def _add_journal(self, last: WriteMarker) -> WriteMarker:
+        """Index the journal's rows, and return the state after the records that continue `last`."""
+        committed = [_write_marker_of(self._pages, meta) for meta in self._pages.metas()]
+        for marker in committed:  # if `last` was interrupted, its rows may be in the journal only
+            if marker is not None and marker.journal is not None and marker.journal != last.journal:
+                with suppress(DamagedStoreError):
+                    self._note_rows(journal_in(self._pages, marker.journal).read())
+        if last.journal is None:
+            return last
+        journal = journal_in(self._pages, last.journal)
+        try:
+            if last in committed:
+                journal.check_token()
+            rows = journal.read_all()
+        except DamagedStoreError as error:
+            raise DurableStateLostError(self.path, error.what) from error
+        self._note_rows(rows)
+        return msgspec.structs.replace(marker_after(last, rows), journal=None)
+
+    def _note_rows(self, rows: Iterable[JournalRow]) -> None:
+        for _, key, value in rows:
+            if len(key) == NUMBER.size:
+                place = (self._pages.count << _POSITION_BITS) + len(self._journaled)
+                self._journaled.append(value)
+                self._note(place, Item(key, value, len(value), 0))
 
     def _last(
         self, markers: Sequence[WriteMarker], strays: Container[int | None] = ()

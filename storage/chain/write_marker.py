@@ -24,6 +24,7 @@ import msgspec
 
 from bitnexus.consensus.ready import HardState
 from bitnexus.storage.lmdb.environment import META, Databases, Transaction
+from bitnexus.storage.lmdb.journal import JournalPlace
 
 WRITE_MARKER_KEY: Final = b"marker"
 WRITE_MARKER_ROWS: Final = ((None, WRITE_MARKER_KEY), (META, WRITE_MARKER_KEY), (META, b"witness"))
@@ -47,6 +48,8 @@ class WriteMarker(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_f
     """True if the store was restored and no node has claimed it yet."""
     owner: bytes | None = None
     """Public key of the member that owns the store, or None if no node has claimed it."""
+    journal: JournalPlace | None = None
+    """The place of the records that continue this write. Older releases reject this field."""
 
     def has_state_of(self, other: WriteMarker) -> bool:
         """Return True if both markers record the same state."""
@@ -58,7 +61,8 @@ _DECODER: Final = msgspec.msgpack.Decoder(WriteMarker)
 
 def put_write_marker(txn: Transaction, databases: Databases, marker: WriteMarker) -> None:
     """Write both marker rows. `marker.transaction` must be the id of `txn`."""
-    value = _ENCODER.encode(marker)
+    fields = msgspec.structs.astuple(marker)
+    value = _ENCODER.encode(fields[:-1] if marker.journal is None else fields)
     row = sha256(value).digest() + value
     txn.put(WRITE_MARKER_KEY, row)
     txn.put(WRITE_MARKER_KEY, row, db=databases[META])

@@ -1,4 +1,4 @@
-"""Keeps the writes of a read-only environment in memory, on top of one commit.
+"""Keeps the rows of a journal or of a repeated write in memory, on top of one commit.
 
 The classes implement only the calls of LMDB's binding that the chain store makes.
 """

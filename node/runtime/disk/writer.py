@@ -1,9 +1,7 @@
 """The writer thread, which saves and repairs blocks with one durable write at a time.
 
 It uses a queue instead of an executor, because an executor costs two futures and three event-loop
-iterations per save, and every acknowledgement waits for a save. There is no journal in front of
-LMDB: one `fdatasync` per save instead of two makes sequential submits 14 % faster and concurrent
-submits no faster, which does not justify a second durable format and its recovery.
+iterations per save, and every acknowledgement waits for a save.
 """
 
 import asyncio
