@@ -69,6 +69,11 @@ class JournaledEnvironment(Environment):
     _is_interrupted = False
     _small_appends = 0
 
+    @property
+    def has_records(self) -> bool:
+        """True if the last write is in the journal."""
+        return self._journal is not None and self._journal.used_bytes > 0
+
     def follow(self, repeated: WriteMarker | None) -> bool:
         """Make the journal's rows visible, and return True if the store has a journal.
 
@@ -109,7 +114,7 @@ class JournaledEnvironment(Environment):
         self._small_appends += is_small
         journal = self._journal
         is_usable = self.place is not None and not self._is_interrupted
-        if journal is None or not is_usable or not (is_small or journal.used_bytes):
+        if journal is None or not is_usable or not (is_small or self.has_records):
             if journal is None and is_small and self._small_appends >= START_AFTER:
                 self._choose_place()
             return self.write(work, needed_bytes=needed_bytes, may_use_reserve=False)

@@ -3,7 +3,7 @@
 Run as a program, it reads lines `BOUNDARY DIRECTORY`. For each line it forks a child that starts or
 resumes the workload in that directory, and kills itself with SIGKILL at that boundary, counted from
 0. There is a boundary before each put and delete, and on both sides of a commit, a map resize, a
-report, and the creation, sync, renaming and removal of a directory.
+report, a write to the journal, and the creation, sync, renaming and removal of a directory.
 
 The child prints `step N` as soon as N steps are durable, and `applied N` when the index reports it.
 The parent then prints `end STATUS`. With a directory as its argument, the program runs the workload
@@ -24,6 +24,7 @@ from pathlib import Path
 import lmdb
 
 import bitnexus.node.index.batches
+import bitnexus.storage.chain.journaled
 import bitnexus.storage.lmdb.environment
 from bitnexus.consensus.block import Block
 from bitnexus.consensus.ready import HardState
@@ -59,6 +60,8 @@ class Restart:
     """A step that closes and reopens both stores, optionally after deleting the index."""
 
     loses_index: bool
+    crashes: bool = False
+    """If true, the chain's journal keeps its records, so that the open replays them."""
 
 
 type Step = Save | Index | Restart
@@ -95,6 +98,20 @@ def steps():
         Restart(loses_index=True),
         Index(),
         Save(None, 13, tuple(author.blocks(2, term=3))),
+        *journaled_steps(author),
+    ]
+
+
+def journaled_steps(author):
+    """Return small saves whose records end in a large save, a replay, a vote and a close."""
+
+    def save(memo_bytes=0):
+        return Save(None, None, tuple(author.blocks(1, term=3, memo="m" * memo_bytes)))
+
+    return [
+        *(save(), save(), save(5_000), save(40_000), save()),
+        Restart(loses_index=False, crashes=True),
+        *(save(), save(), Save(HardState(3, VOTE, 12), None, ()), save()),
     ]
 
 
@@ -221,6 +238,8 @@ class Workload:
                     self._index(chain, index)
                 case Restart():
                     index.close()
+                    if step.crashes:
+                        chain._environment.close_unchanged()
                     chain.close()
                     if step.loses_index:
                         self._report("applied -1")
@@ -259,6 +278,8 @@ def run_workload(folder, kill_at):
     for place, name, stand_in in (
         (bitnexus.storage.lmdb.environment, "lmdb", BoundedLmdb(boundaries)),
         (os, "fsync", around(os.fsync)),
+        (os, "pwrite", around(os.pwrite)),
+        (bitnexus.storage.chain.journaled, "START_AFTER", 1),
         (Path, "rename", around(Path.rename)),
         (Path, "mkdir", around(Path.mkdir)),
         (shutil, "rmtree", around(shutil.rmtree)),

@@ -8,6 +8,7 @@ with the state that was reported as durable by then.
 
 import hashlib
 import shutil
+from itertools import pairwise
 from pathlib import Path
 from random import Random
 
@@ -17,7 +18,7 @@ from bitnexus.storage.errors import StorageError
 from tests.programs import require_program
 from tests.storage.crash_model import Durability, check
 from tests.storage.crash_workload import STATES
-from tests.storage.power_cut import Disk, Printed, TracingError, record
+from tests.storage.power_cut import Disk, Printed, Synced, TracingError, record
 
 AT_RANDOM = 4
 LEAST_CUTS = 250
@@ -62,13 +63,29 @@ def lay_out(folder, files):
 @pytest.mark.parametrize("step", [3, pytest.param(1, marks=pytest.mark.thorough)])
 def test_a_power_cut_at_any_moment_loses_nothing_durable(traced, memory, step):
     """Any subset of the unsynced pages leaves a chain and an index with all durable state."""
+    assert cut_everywhere(traced, memory, step) >= LEAST_CUTS // step
+
+
+def test_the_cuts_find_a_record_that_is_not_synced(traced, memory):
+    """A record is the only write that a sync separates from the report of its step."""
+    last = max(
+        number
+        for number, (event, following) in enumerate(pairwise(traced))
+        if isinstance(event, Synced) and isinstance(following, Printed)
+    )
+    with pytest.raises(AssertionError, match="after step"):
+        cut_everywhere(traced[:last] + traced[last + 1 :], memory, 1, first=last)
+
+
+def cut_everywhere(traced, memory, step, *, first=0):
+    """Check the cuts after every `step` calls from `first`, and return their number."""
     random, disk, durable = Random(5), Disk(), Durability()
     tried = set()
     for number, event in enumerate(traced):
         disk.take(event)
         if isinstance(event, Printed):
             durable.take(event.text)
-        if durable.step < 0 or number % step:
+        if durable.step < 0 or number % step or number < first:
             continue
         for kept in cuts(len(disk.pending), random):
             files = disk.files(kept)
@@ -85,4 +102,4 @@ def test_a_power_cut_at_any_moment_loses_nothing_durable(traced, memory, step):
                 text = f"cut after call {number}, {lost} of {len(kept)} pages lost: {error}"
                 raise AssertionError(text) from error
     assert len(STATES) - 1 == durable.step
-    assert len(tried) >= LEAST_CUTS // step
+    return len(tried)

@@ -17,7 +17,7 @@ from bitnexus.consensus.block import Block
 from bitnexus.consensus.ready import Save
 from bitnexus.node.runtime.reporting.histogram import Histogram
 from bitnexus.node.system.aio.failure_guard import FailureGuard
-from bitnexus.storage.chain.contract import Chain
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import NoSpaceError
 
 
@@ -26,7 +26,7 @@ class WriterThread:
 
     def __init__(
         self,
-        chain: Chain,
+        chain: ChainStore,
         *,
         on_saved: Callable[[Save], None],
         on_refused: Callable[[Save, NoSpaceError], None],
@@ -47,7 +47,10 @@ class WriterThread:
         self.durations = Histogram()
         """The time that each successful save took."""
         self.waits_s: deque[float] = deque(maxlen=64)
-        """The durations of the latest saves, minus the CPU time that the process used meanwhile."""
+        """The durations of the latest saves, minus the CPU time that the process used meanwhile.
+
+        They are scaled to two syncs, so that they compare disks and not sizes of blocks.
+        """
         self._chain = chain
         self._on_saved = on_saved
         self._on_refused = on_refused
@@ -117,5 +120,6 @@ class WriterThread:
             return partial(self._on_refused, wanted, error)
         took_s = time.monotonic() - started_s
         self.durations.observe(took_s)
-        self.waits_s.append(took_s - (time.process_time() - cpu_s))
+        waited_s = took_s - (time.process_time() - cpu_s)
+        self.waits_s.append(waited_s * 2 / self._chain.last_save_syncs)
         return partial(self._on_saved, wanted)

@@ -6,8 +6,10 @@ This program is under tests/ so that no defect is installed with the ledger. It 
 name that it patches no longer exists.
 """
 
+import os
 import sys
 from collections import deque
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -20,7 +22,7 @@ lazy from bitnexus.node.runtime import node as server
 lazy from bitnexus.node.runtime.disk import writer as saving
 lazy from bitnexus.node.runtime.membership import format_switch
 lazy from bitnexus.node.system.files import chain_origin
-lazy from bitnexus.storage.chain import store
+lazy from bitnexus.storage.chain import journaled, store
 lazy from bitnexus.storage.lmdb.environment import Environment
 lazy from bitnexus.storage.postgres import decision_rows
 
@@ -126,20 +128,22 @@ def stale_leader():
 
 
 def sync_off():
-    """LMDB never syncs a store after it has created it."""
+    """Neither LMDB nor the journal syncs a store after its creation."""
     true_open = lmdb.open
 
     def open_environment(path, **options):
         return true_open(path, sync=options.get("create", True), **options)
 
     _replace(lmdb, "open", open_environment)
+    _replace(os, "fdatasync", lambda _file: None)
 
 
 def meta_sync_off():
     """LMDB syncs a transaction's pages, but not the meta page that commits them.
 
-    A start would repeat the lost write, so the defect disables that too.
+    A start would repeat the lost write, and a journal would sync that page, so both are disabled.
     """
+    _replace(journaled, "START_AFTER", sys.maxsize)
     _replace(lmdb, "open", partial(lmdb.open, metasync=False))
     _replace(store, "find_unfinished_write", lambda *_: None)
 
@@ -152,6 +156,7 @@ def copy_trusted():
 def failed_sync_ignored():
     """A write whose sync has failed counts as durable."""
     write = Environment.write
+    sync = os.fdatasync
 
     def write_or_ignore(self, work, **options):
         results = []
@@ -161,7 +166,12 @@ def failed_sync_ignored():
             self._failure = None
         return results[-1]
 
+    def sync_or_ignore(file):
+        with suppress(OSError):
+            sync(file)
+
     _replace(Environment, "write", write_or_ignore)
+    _replace(os, "fdatasync", sync_or_ignore)
 
 
 def no_floors():

@@ -12,6 +12,7 @@ from pathlib import Path
 from uuid import UUID
 
 import pytest
+from msgspec.structs import replace
 
 from bitnexus import Node
 from bitnexus.cluster.errors import ExitCode
@@ -31,6 +32,7 @@ from bitnexus.node.system.files.damaged_blocks import save_damaged
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
 from bitnexus.node.system.files.saved_alarms import save_alarm
+from bitnexus.storage.chain.salvage import Salvage
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import IndexUnusableError
 from bitnexus.storage.index import store
@@ -40,6 +42,7 @@ from tests.node.archive_stage import bytes_of, chain_of, make_folder
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.node.real_nodes import free_ports
+from tests.node.recovery.disk_faults.journal_trials import journaling
 from tests.programs import require_program
 from tests.storage.bank import Bank
 
@@ -110,6 +113,29 @@ def test_new_key_gets_the_chain_and_the_index_and_audits_both(stage):
         assert not (stage.path / name).exists()
     index_blocks(stage.new, stage.blocks)
     assert last.index + 1 == stage.audit().next_index
+
+
+def test_every_tool_has_the_last_payment_of_a_killed_node(stage):
+    blocks = stage.blocks
+    stage.create(blocks[:-2], unindexed=0)
+    stage.node.blocks = blocks
+    with journaling(0), closing(open_chain(load_config(stage.old), blocks[0])) as chain:
+        for block in blocks[-2:]:
+            state = replace(chain.hard_state, commit_index=block.index)
+            chain.save(hard_state=state, truncate_from=None, blocks=[block])
+        assert chain.last_save_syncs == 1, "only the journal has the last block"
+    last, source = blocks[-1], ("--data-dir", stage.old)
+
+    run("backup", *source, "--output", stage.path / "backup")
+    assert bytes_of(blocks) == chain_of(stage.path / "backup")
+    run("export", *source, "--what", "blocks", "--output", stage.path / "export")
+    assert last.hash.hex() in (stage.path / "export").read_text()
+    assert last.hash.hex() in str(run("verify", *source, "--json").document)
+    shutil.copytree(stage.old / "chain", stage.path / "salvaged/chain")
+    Salvage(stage.path / "salvaged/chain", blocks[0]).rebuild(map_bytes=1 << 20, reserve_bytes=0)
+    assert bytes_of(blocks) == chain_of(stage.path / "salvaged")
+    assert last.index == stage.adopt("--json").document["through"]
+    assert bytes_of(blocks) == chain_of(stage.new)
 
 
 @pytest.mark.parametrize("is_replica", [False, True])

@@ -1,8 +1,8 @@
 """In emulated zones, both stores get both delays.
 
-A write needs two round trips: from the client, and to a replica. It also needs two consecutive
-syncs: LMDB syncs twice, and PostgreSQL syncs on the primary before it replicates. A slow machine
-cannot fail this lower bound.
+A write needs two round trips: from the client, and to a replica. The ledger also needs one
+sync. PostgreSQL needs two, because it syncs on the primary before it replicates. A slow machine
+cannot fail these lower bounds.
 """
 
 import asyncio
@@ -42,13 +42,13 @@ async def sql_latencies_s(directory):
 
 
 @pytest.mark.parametrize(
-    "measure",
+    ("measure", "syncs"),
     [
-        ledger_latencies_s,
-        pytest.param(sql_latencies_s, marks=[pytest.mark.postgres, pytest.mark.thorough]),
+        (ledger_latencies_s, 1),
+        pytest.param(sql_latencies_s, 2, marks=[pytest.mark.postgres, pytest.mark.thorough]),
     ],
 )
-def test_a_write_waits_for_two_round_trips_and_two_syncs(measure, tmp_path):
+def test_a_write_waits_for_two_round_trips_and_its_syncs(measure, syncs, tmp_path):
     programs = [str(Path(require_program(name)).parent) for name in ("cc", "ip", "nft")]
     if subprocess.call(["unshare", "--net", "true"]):
         pytest.skip("creating a network namespace needs root")
@@ -56,7 +56,7 @@ def test_a_write_waits_for_two_round_trips_and_two_syncs(measure, tmp_path):
     command = *zones, sys.executable, "-m", "tests.tools.bench.test_zones", measure.__name__
     environment = {**os.environ, "PATH": os.pathsep.join([os.environ["PATH"], *programs])}
     fastest_s = subprocess.check_output([*command, tmp_path], cwd=ROOT, env=environment)
-    assert 1_000 * float(fastest_s) >= 4 * DELAY_MS
+    assert 1_000 * float(fastest_s) >= (2 + syncs) * DELAY_MS
 
 
 @pytest.mark.parametrize(

@@ -20,6 +20,11 @@ from tests.node.recovery.disk_faults.index_trials import (
     SavedBooks,
     running_trials,
 )
+from tests.node.recovery.disk_faults.journal_trials import (
+    JournaledChain,
+    JournalTrial,
+    RunningJournalTrial,
+)
 from tests.node.recovery.disk_faults.search import TRIALS_DIRECTORY, search
 
 DRAWN_PER_TRIAL = 1_500
@@ -68,6 +73,9 @@ def _searches(first_seed):
 
 def _trials(base, seed, *, is_first):
     saved, books = SavedChain(base / "chain", seed), SavedBooks(base / "books", seed)
+    journaled = JournaledChain(base / "journal", seed)
+    yield JournalTrial(journaled, is_large=True)
+    yield RunningJournalTrial(journaled)
     if is_first:
         yield from file_trials(saved, books)
     yield ChainTrial(saved, is_large=True)

@@ -7,6 +7,7 @@ import asyncio
 import shutil
 from contextlib import ExitStack, closing
 from copy import deepcopy
+from math import inf
 from random import Random
 from typing import NamedTuple
 from unittest.mock import patch
@@ -22,7 +23,7 @@ from bitnexus.node.keys.identity import Identity
 from bitnexus.node.protocol.outcomes import LostChainError
 from bitnexus.node.recovery.bootstrap import Bootstrap
 from bitnexus.node.recovery.startup_repair import at_start
-from bitnexus.storage.chain import store
+from bitnexus.storage.chain import journaled, store
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.chain.write_marker import WRITE_MARKER_KEY, put_write_marker
 from bitnexus.storage.errors import DamagedBlockError, StorageError
@@ -116,13 +117,17 @@ class SavedChain:
     """A chain that a member has written, and the saves with which that member continues.
 
     The seed selects the last write, and one of four cases. The chain is ordinary, a reader has made
-    its free list long, a crash has interrupted a further write, or 0.12.0 has written it.
+    its free list long, a crash has interrupted a further write, or 0.12.0 has written it. Each
+    write is a commit, and `journal_trials` has the other chains.
     """
+
+    CASES = ("ordinary", "reader", "crash", "0.12.0")
+    LATER = ("append", "vote", "truncate", "commit", "append", "append")
 
     def __init__(self, directory, seed, *, extra_blocks=0):
         directory.mkdir(parents=True, exist_ok=True)
         self.seed = seed
-        self.case = ("ordinary", "reader", "crash", "0.12.0")[seed % 4]
+        self.case = self.CASES[seed % 4]
         self.config = NodeConfig(data_dir=directory, name="n1", http_port=0, reserve_bytes=MIB)
         self.file = RecordedFile(self.config.chain_dir / "data.mdb")
         workload = Workload(seed)
@@ -130,7 +135,7 @@ class SavedChain:
         self.bootstrap = Bootstrap(identity, genesis_of(genesis), None, None)
         self.config.identity_file.touch(0o600)
         self.config.identity_file.write_text(f"{bytes(make_key(1)).hex()}\n")
-        with ExitStack() as stack:
+        with self._journal_mode(), ExitStack() as stack:
             if self.case == "0.12.0":
                 stack.enter_context(patch.object(store, "put_write_marker", _put_single_marker))
             chain = ChainStore.open(self.config.chain_dir, genesis=genesis, reserve_bytes=0)
@@ -138,8 +143,10 @@ class SavedChain:
             self._write(chain, workload, LAST_WRITES[seed // 4 % 5], extra_blocks)
         self.file.map_pages()
         self.marker_pages = marker_pages(self.config.chain_dir, is_single=self.case == "0.12.0")
-        kinds = ("append", "vote", "truncate", "commit", "append", "append")
-        self.later = [workload.draw(kind, 3) for kind in kinds]
+        self.later = [workload.draw(kind, 3) for kind in self.LATER]
+
+    def _journal_mode(self):
+        return patch.object(journaled, "START_AFTER", inf)
 
     def _write(self, chain, workload, last_write, extra_blocks):
         def save(kind, count=1):
@@ -165,8 +172,11 @@ class SavedChain:
                     save("vote")
             for kind in ("append", "truncate", "append", last_write):
                 save(kind, 2)
-        self.before_crash = workload.state
         self.interrupted = None
+        self._finish(chain, workload)
+
+    def _finish(self, chain, workload):
+        self.before_crash = workload.state
         if self.case == "crash":
             metas = self.file.content[: 2 * PAGE_BYTES]
             self.interrupted = workload.draw("append", 2)
@@ -198,6 +208,9 @@ class ChainTrial:
 
     def damage(self, fault):
         self._replace_chain(fault.applied_to(self.file.content))
+
+    def damage_nothing(self):
+        self._replace_chain(self.saved.file.content)
 
     def _replace_chain(self, content):
         config = self.saved.config
@@ -267,7 +280,7 @@ class ChainTrial:
             if progress.is_saving or (self.saved.interrupted and not progress.saves):
                 progress.saves += _has_state(chain, self._states[progress.saves + 1])
                 progress.is_saving = False
-            _expect_state(chain, self._states[progress.saves])
+            expect_state(chain, self._states[progress.saves])
             assert chain.owner == self.saved.bootstrap.identity.public_key
         except BaseException:
             chain.close()
@@ -325,7 +338,7 @@ class RunningChainTrial(ChainTrial):
         self.name = f"{file_name} of the running {self.name}"
         path = saved.config.chain_dir / file_name
         self.file = LockFile(path) if file_name == LOCK_FILE else deepcopy(saved.file)
-        self.damage(None)
+        self.damage_nothing()
         progress = Progress()
         with closing(self._start_and_save(progress, self.file.record)):
             self.file.map_pages()
@@ -333,7 +346,7 @@ class RunningChainTrial(ChainTrial):
             self._marker_pages = marker_pages(path.parent, is_single=is_single)
 
     def damage(self, _fault):
-        self._replace_chain(self.saved.file.content)
+        self.damage_nothing()
 
     def _run_node(self, fault, progress):
         if progress.starts == 1:
@@ -352,13 +365,16 @@ class RunningChainTrial(ChainTrial):
         return self.file.path.name != LOCK_FILE and super()._may_refuse(fault)
 
     def _start_and_save(self, progress, on_saved):
-        """The odd seeds damage the store before its first write."""
         chain = self._start(progress)
         on_saved()
-        for _ in range(0 if self.saved.seed % 2 else 2):
+        for _ in range(self._saves_before_fault()):
             self._save(chain, progress)
             on_saved()
         return chain
+
+    def _saves_before_fault(self):
+        """The odd seeds damage the store before its first write."""
+        return 0 if self.saved.seed % 2 else 2
 
 
 def _has_state(chain, state):
@@ -366,7 +382,7 @@ def _has_state(chain, state):
     return (chain.hard_state, last_hash) == (state.hard_state, state.blocks[-1].hash)
 
 
-def _expect_state(chain, state):
+def expect_state(chain, state):
     assert chain.hard_state == state.hard_state
     assert chain.last_index == len(state.blocks) - 1
     assert chain.expected_hash(chain.last_index) == state.blocks[-1].hash

@@ -10,6 +10,7 @@ import pytest
 from bitnexus.node.system.files import recovery_marker
 from bitnexus.storage.chain import last_write, store
 from bitnexus.storage.chain.write_marker import WriteMarker
+from bitnexus.storage.lmdb.journal import Journal
 from bitnexus.storage.lmdb.pages import PageFile
 from tests.node.recovery.disk_faults.chain_trials import ChainTrial, RunningChainTrial, SavedChain
 from tests.node.recovery.disk_faults.faults import (
@@ -26,6 +27,11 @@ from tests.node.recovery.disk_faults.index_trials import (
     IndexTrial,
     SavedBooks,
     running_trials,
+)
+from tests.node.recovery.disk_faults.journal_trials import (
+    JournaledChain,
+    JournalTrial,
+    RunningJournalTrial,
 )
 from tests.node.recovery.disk_faults.search import TRIALS_DIRECTORY, search
 from tests.storage.chain_folder import key_of
@@ -71,6 +77,18 @@ def flips_in(saved, text):
     return [saved.file.flip(random, at + within) for at in starts for within in range(len(text))]
 
 
+def faults_of_journal(trial):
+    """Return a flip or a misdirected write for each page in use."""
+    file, random = trial.file, Random(0)
+    pages = [page for page, place in file.places.items() if place == "journal"]
+    return [
+        file.flip(random, page * PAGE_BYTES + random.randrange(100))
+        if page % 3
+        else file.misdirect(page, random.choice(pages))
+        for page in pages
+    ]
+
+
 @pytest.mark.parametrize("seed", [0, 5, 10, 15])
 @pytest.mark.parametrize("size", ["small", "large"])
 def test_a_chain_keeps_its_last_state(base, seed, size):
@@ -78,6 +96,36 @@ def test_a_chain_keeps_its_last_state(base, seed, size):
     findings = sample(trial, 6 if size == "small" else 14)
     assert findings.violations == []
     assert outcomes_of(findings) >= {"unchanged", "rebuilt at the start"}
+
+
+@pytest.mark.parametrize(
+    ("seed", "count"),
+    [
+        *((seed, 2) for seed in (4, 5, 10, 15)),
+        *(pytest.param(seed, 10, marks=pytest.mark.thorough) for seed in range(16, 28)),
+    ],
+)
+def test_a_chain_with_a_journal_keeps_its_last_state(base, seed, count):
+    saved = JournaledChain(base, seed)
+    assert sample(JournalTrial(saved, is_large=True), count).violations == []
+    assert sample(RunningJournalTrial(saved), count).violations == []
+
+
+@pytest.mark.parametrize("seed", [4, 5, 6])
+def test_a_fault_of_one_page_of_the_journal_needs_no_repair(base, seed):
+    trial = JournalTrial(JournaledChain(base, seed), is_large=True)
+    findings = search(trial, faults_of_journal(trial))
+    assert findings.violations == []
+    assert outcomes_of(findings) == {"unchanged"}
+
+
+@pytest.mark.parametrize("seed", [0, 4, 8, 16, 20, 28, 32, 3])
+def test_a_lost_meta_page_loses_no_record_that_follows_it(base, seed):
+    saved = JournaledChain(base, seed)
+    fault = saved.file.lose_write(newer_meta_page(saved))
+    findings = search(JournalTrial(saved, is_large=True), [fault])
+    assert findings.violations == []
+    assert outcomes_of(findings) == {"unchanged"}
 
 
 @pytest.mark.parametrize("seed", [0, 1, 3, 4, 8, 9, 11, 12, 16])
@@ -211,6 +259,15 @@ def test_the_search_finds_a_start_that_checks_no_paths(base, monkeypatch):
     assert search(trial, faults).violations == []
     monkeypatch.setattr(last_write, "check_paths", lambda *_: None)
     assert search(trial, faults).violations
+
+
+def test_the_search_finds_a_journal_that_reads_one_copy(base, monkeypatch):
+    trial = JournalTrial(JournaledChain(base, 4), is_large=True)
+    decode = Journal._decode_pair
+    monkeypatch.setattr(
+        Journal, "_decode_pair", lambda journal, pair, raw: decode(journal, pair, raw[:PAGE_BYTES])
+    )
+    assert search(trial, faults_of_journal(trial)).violations
 
 
 def test_the_search_finds_a_file_without_a_checksum(base, monkeypatch):
