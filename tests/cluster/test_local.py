@@ -196,6 +196,14 @@ async def test_a_public_http_address_requires_insecure_http(tmp_path):
     assert caught.value.code is ExitCode.INSECURE_HTTP
 
 
+async def test_nodes_choose_their_own_newest_chain_format_by_default(tmp_path):
+    """A benchmark's baseline is an older release, which rejects this release's newest format."""
+    async with running(options_for(tmp_path)) as (cluster, _):
+        text = (cluster.data_dirs["node1"] / "node.toml").read_text()
+
+    assert "initial_chain_format" not in text
+
+
 @pytest.mark.asyncio
 async def test_another_heartbeat_moves_the_election_timeouts(tmp_path):
     """The timeouts keep their ratio to the heartbeat, and invalid values are refused."""
