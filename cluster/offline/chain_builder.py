@@ -5,7 +5,7 @@ store has a commit index but no vote history. It is therefore marked as restored
 `node.recovery.bootstrap` accepts it only with a key that has never voted or acknowledged a block.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -51,7 +51,7 @@ class ChainBuilder:
         *,
         replay: Replay | None = None,
         defers: bool = False,
-        on_saved: Callable[[], None] = lambda: None,
+        on_saved: Callable[[Sequence[Block]], None] = lambda _blocks: None,
     ) -> None:
         """The chain must end at `head`. The store is created when block 0 is added.
 
@@ -151,9 +151,9 @@ class ChainBuilder:
             raise ChainRefusedError(last.index, str(error)) from error
         state = HardState(term=last.term, vote=None, commit_index=last.index)
         self._store.save(hard_state=state, truncate_from=None, blocks=self._waiting)
+        self._on_saved(self._waiting)
         self._waiting = []
         self._waiting_bytes = 0
-        self._on_saved()
 
 
 def _refuse(failure: AuditFailure | None) -> None:

@@ -7,7 +7,7 @@ a new key and name. It joins like any other node, but fetches only the newer blo
 import asyncio
 import re
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import aclosing, closing, contextmanager
 from dataclasses import dataclass, field
@@ -30,13 +30,14 @@ from bitnexus.cluster.offline.backup import (
 from bitnexus.cluster.offline.chain_builder import ChainBuilder, ChainEnd, ChainRefusedError
 from bitnexus.cluster.offline.repository_source import RepositorySource
 from bitnexus.cluster.output import counted, progress_bar, warn
-from bitnexus.consensus.block import InvalidBlockError
+from bitnexus.consensus.block import Block, InvalidBlockError
 from bitnexus.consensus.membership.members import GenesisError
 from bitnexus.node.config import CHAIN_DIRECTORY, INDEX_DIRECTORY, split_bucket
 from bitnexus.node.index.jobs import extend_index
 from bitnexus.node.index.workers import Workers
 from bitnexus.node.recovery.repository.repository import SEGMENTS, open_repository
 from bitnexus.node.system.files.staged import RESUMABLE
+from bitnexus.storage.chain.rows import new_sum_key, sum_of
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError, StorageError
 from bitnexus.storage.lmdb.environment import has_environment
@@ -293,12 +294,18 @@ def _build(
 ) -> None:
     head, resumes = source.head, has_environment(chain_dir)
     indexing: Future[None] | None = None
+    sums: dict[int, int] = {}  # of the bodies that were saved since the worker's last call
+    sum_key = new_sum_key()
 
-    def index_saved() -> None:
+    def index_saved(blocks: Sequence[Block]) -> None:
         nonlocal indexing
-        is_idle = indexing is None or indexing.done()
-        if is_idle and index_secret is not None and builder.auditor.next_index <= head.index:
-            indexing = indexer.submit(partial(extend_index, chain_dir, index_dir, index_secret))
+        if index_secret is None or builder.auditor.next_index > head.index:
+            return
+        sums.update({block.index: sum_of(block.body, sum_key) for block in blocks})
+        if indexing is None or indexing.done():
+            call = partial(extend_index, chain_dir, index_dir, index_secret, sums.copy())
+            indexing = indexer.submit(call)
+            sums.clear()
 
     with (
         progress_bar(f"restore from {source.where}", total=head.index + 1) as move,

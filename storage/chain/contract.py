@@ -77,6 +77,9 @@ class Chain(Protocol):
     def blocks_for_members(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
         """Read blocks for another member, which verifies their signatures itself."""
 
+    def blocks_for_audit(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
+        """Read blocks for a caller that verifies their signatures and their content itself."""
+
     def tip(self, index: int) -> Tip:
         """Return the chain's tip as of the block at `index`."""
 

@@ -161,6 +161,8 @@ class MemoryChain:
         """Return the same blocks as `blocks`, because this store never verifies signatures."""
         return self.blocks(first, max_blocks=max_blocks, max_bytes=max_bytes)
 
+    blocks_for_audit = blocks_for_members
+
     def tip(self, index: int) -> Tip:
         """Return the chain's tip as of block `index`. Raises BlockNotFoundError."""
         self._check_index(index)

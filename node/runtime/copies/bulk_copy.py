@@ -156,7 +156,7 @@ class BulkCopy:
                     self._leader = peer
         self._arrivals.release()
 
-    async def run(self, on_saved: Callable[[int], None]) -> None:
+    async def run(self, on_saved: Callable[[Sequence[Block]], None]) -> None:
         """Copy as much as possible. Raises ChainCopiedError if any block was saved."""
         failed: list[MemberId] = []
         while (
@@ -182,7 +182,7 @@ class BulkCopy:
             else:
                 self._failures = 0
                 self._target_index = max(self._bootstrap.seeds_index, reply.commit_index)
-                on_saved(tip.index)
+                on_saved(blocks)
         _log.info("bulk_copy_ended", index=self._chain.last_index, target=self._target_index)
         if self.has_saved:
             raise ChainCopiedError("the node has copied the chain and is starting again")

@@ -11,5 +11,6 @@ def always_indexed():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(date_handle, "MIN_CHAIN_BYTES", 0)
         patch.setattr(date_handle, "POLL_S", 0.05)
+        patch.setattr(date_handle, "IDLE_SAVE_S", 0)
         patch.setattr(date_handle, "WAIT_S", 600)
         yield

@@ -3,14 +3,19 @@
 import asyncio
 from contextlib import closing
 from operator import attrgetter
+from unittest.mock import Mock, patch
 
 import msgspec
 import pytest
 
 from bitnexus.consensus.block import assemble_block, transaction_id
 from bitnexus.node.index import process_handle
+from bitnexus.node.index.date_messages import Advance
+from bitnexus.node.index.date_process import DateServer
 from bitnexus.node.index.process_handle import Indexer, IndexerFailedError
+from bitnexus.storage.chain import rows
 from bitnexus.storage.chain.rows import NUMBER, count_of, header_record, sum_of
+from bitnexus.storage.dates.records import RecordStore
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.store import IndexStore
 from tests.node.index.stage import chain
@@ -95,6 +100,35 @@ def test_no_body_is_read_with_a_header_that_the_chain_does_not_name(
         may_use_reserve=True,
     )
     assert [] == chain.stored_bodies(1, sums)
+
+
+def test_the_date_index_hashes_only_the_bodies_without_a_matching_checksum(
+    tmp_path, chain, author, monkeypatch
+):
+    blocks, sums = three_blocks(chain, author)
+    store = RecordStore(tmp_path / "dates", secret=b"secret", reserve_bytes=0)
+    with closing(store.environment), patch.object(rows, "root_of_block") as root_of_block:
+        server = DateServer(chain, store)
+        assert 2 == server.handle(Advance(2, sums)).last_index
+        assert not root_of_block.called
+        chain._environment.write(
+            lambda txn: txn.put(NUMBER.pack(3), blocks[0].body, db=chain._databases["bodies"]),
+            needed_bytes=0,
+            may_use_reserve=True,
+        )
+        monkeypatch.setattr(chain, "block", chain.stored_block)  # as in a process without a cache
+        assert 3 == server.handle(Advance(3, sums[2:])).damage.block
+
+
+def test_only_the_newest_checksums_are_kept(author, monkeypatch):
+    monkeypatch.setattr(process_handle, "KEPT_SUMS", 2)
+    blocks = author.blocks(3)
+    indexer = indexer_with_blocks()
+    indexer._child = Mock()
+    indexer.request_blocks(blocks)
+    assert [] == indexer.body_sums(1)
+    for block, body_sum in zip(blocks[1:], indexer.body_sums(2), strict=True):
+        assert rows.has_sum(block.body, body_sum)
 
 
 @pytest.mark.asyncio
