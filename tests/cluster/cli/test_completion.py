@@ -45,7 +45,7 @@ def test_bash_completes_commands_and_options():
         ("submit --decimal p", ["point"]),
         (
             "token new shop --may ",
-            ["record", "read", "pay", "manage", "transfer", "administer", "lock"],
+            ["record", "read", "pay", "manage", "transfer", "administer", "lock", "force"],
         ),
         ("completion ", ["bash", "zsh", "fish"]),
         ("bench --output ", []),  # a file, and no command of the group
