@@ -196,6 +196,7 @@ async def test_a_public_http_address_requires_insecure_http(tmp_path):
     assert caught.value.code is ExitCode.INSECURE_HTTP
 
 
+@pytest.mark.asyncio
 async def test_nodes_choose_their_own_newest_chain_format_by_default(tmp_path):
     """A benchmark's baseline is an older release, which rejects this release's newest format."""
     async with running(options_for(tmp_path)) as (cluster, _):
