@@ -71,6 +71,7 @@ def test_a_key_whose_chain_is_gone_is_refused(tmp_path):
         open_chain(config, make_genesis())
     assert ExitCode.LOST_CHAIN == exit_code_of(refused.value)
     assert "bitnexus cluster add . --node HOST --name node1" in str(refused.value)
+    assert "only voter, restore the ledger with `bitnexus cluster restore`" in str(refused.value)
 
 
 def renew_key(config):
