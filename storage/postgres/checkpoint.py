@@ -28,8 +28,8 @@ from bitnexus.storage.postgres.connection import connect
 from bitnexus.storage.postgres.decision_rows import (
     DECISION_COLUMNS,
     ENTRY_COLUMNS,
-    PAYMENT_COLUMNS,
     Values,
+    absent_columns,
     decision_rows,
 )
 from bitnexus.storage.postgres.frozen_writer import MESSAGE_BYTES
@@ -53,7 +53,6 @@ from bitnexus.storage.postgres.schema import (
     check_row_security,
     grant,
     has_accounts,
-    has_payments,
     installed_version,
     migrate,
     update_views,
@@ -394,7 +393,7 @@ async def _copy_decisions(cursor: AsyncCursor, blocks: Sequence[Block]) -> None:
                     values[number] = values[number] and jsonb(values[number])
                 yield tuple(values)
 
-    absent = frozenset() if await has_payments(cursor.connection) else PAYMENT_COLUMNS
+    absent = absent_columns(await installed_version(cursor.connection))
     await _copy_rows(cursor, "decisions", DECISION_COLUMNS, absent, decisions())
     # Free the rows one by one, because freeing all at once would block the event loop.
     drained = (entries.popleft() for _ in range(len(entries)))

@@ -26,7 +26,7 @@ from bitnexus.storage.postgres.checkpoint import BlockReader, CheckpointStore, P
 from bitnexus.storage.postgres.decision_rows import (
     DECISION_COLUMNS,
     ENTRY_COLUMNS,
-    PAYMENT_COLUMNS,
+    absent_columns,
     decision_rows,
 )
 from bitnexus.storage.postgres.rows import (
@@ -38,7 +38,6 @@ from bitnexus.storage.postgres.rows import (
 from bitnexus.storage.postgres.schema import (
     CheckpointSchemaError,
     has_accounts,
-    has_payments,
     has_states,
     installed_version,
 )
@@ -78,6 +77,7 @@ _STATE_DIFFERENCE = """
 """
 """Finds the first wrong row of a state table. `nth` exposes a duplicate row."""
 
+_DEFAULTS = {"bool": "false"}
 _READ_AS = {"uuid": "uuid_send({})", "jsonb": "{}::text"}
 
 
@@ -92,14 +92,14 @@ class Table(IntEnum):
 
 
 def _select(table: Table, absent: frozenset[str]) -> str:
-    """Return a table's query. The columns that are `absent` from the schema read as NULL."""
+    """Return a table's query. A column that is `absent` from the schema reads as its default."""
     if table < Table.DECISIONS:
         return _BLOCKS if table is Table.BLOCKS else _TRANSACTIONS
     columns, order = DECISION_COLUMNS, "block_index, position"
     if table is Table.ENTRIES:
         columns, order = ENTRY_COLUMNS, f"{order}, account"
     values = ", ".join(
-        "NULL" if name in absent else _READ_AS.get(kind, "{}").format(name)
+        _DEFAULTS.get(kind, "NULL") if name in absent else _READ_AS.get(kind, "{}").format(name)
         for name, kind in columns.items()
     )
     return f"""
@@ -329,7 +329,7 @@ async def stored_rows(
 ) -> AsyncGenerator[Row]:
     """Yield the rows of all tables in `Place` order, fetching them in bounded batches."""
     tables = list(Table) if await has_accounts(connection) else [Table.BLOCKS, Table.TRANSACTIONS]
-    absent = frozenset() if await has_payments(connection) else PAYMENT_COLUMNS
+    absent = absent_columns(await installed_version(connection))
     async with AsyncExitStack() as stack:
         cursors = {}
         upcoming: dict[Table, Row] = {}

@@ -35,8 +35,10 @@ _DECISION_PAYMENT_COLUMNS: Final = {
     "through": "date",
 }
 _ENTRY_PAYMENT_COLUMNS: Final = {"ceiling": "numeric", "frozen": "text", "metadata_id": "uuid"}
-PAYMENT_COLUMNS: Final = frozenset(_DECISION_PAYMENT_COLUMNS | _ENTRY_PAYMENT_COLUMNS)
-"""The columns of schema version 4. They are NULL in every row of chain format 2."""
+_SCHEMA_OF_COLUMN: Final = {
+    **dict.fromkeys(_DECISION_PAYMENT_COLUMNS | _ENTRY_PAYMENT_COLUMNS, 4),
+    "forced": 5,
+}
 DECISION_COLUMNS: Final = {
     "id": "uuid",
     "block_index": "int8",
@@ -56,6 +58,7 @@ DECISION_COLUMNS: Final = {
     "postings": "jsonb",
     "metadata": "jsonb",
     **_DECISION_PAYMENT_COLUMNS,
+    "forced": "bool",
     "raw": "bytea",
 }
 ENTRY_COLUMNS: Final = {
@@ -104,9 +107,16 @@ def decision_rows(block: Block) -> Iterator[tuple[Values, list[Values]]]:
             *_transfer_values(decision, booked),
             None if operation.payload == _NULL else operation.payload,
             *_payment_values(decision),
+            terms.options.force,
             block.transactions[position],
         )
         yield row, [(*key, *_entry_values(account), booked) for account in decision.accounts]
+
+
+def absent_columns(schema_version: int | None) -> frozenset[str]:
+    """Return the columns that a schema lacks. In its blocks, they all have their defaults."""
+    installed = schema_version or 0
+    return frozenset(name for name, needed in _SCHEMA_OF_COLUMN.items() if installed < needed)
 
 
 def _transfer_values(decision: Decision, booked: date) -> Values:

@@ -47,8 +47,8 @@ def prepare(
             min=1,
             max=MAX_CHAIN_FORMAT,
             help="The chain format to prepare for. Format 2 adds the tables for accounts, and "
-            "format 3 adds columns. Format 4 uses the tables of format 3. Every node must support "
-            "the format. (default: the newest for new tables, and otherwise no change)",
+            "formats 3 and 5 add columns. Every node must support the format. (default: the "
+            "newest for new tables, and otherwise no change)",
             show_default=False,
         ),
     ] = None,

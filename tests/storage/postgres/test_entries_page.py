@@ -53,6 +53,7 @@ async def generate(seed):
         lambda one, part: ledger.void(one, amount=part, **texts()),
         lambda one, part: ledger.reverse(one, amount=part, **texts()),
         lambda one, _: ledger.increase(one, amount="3"),
+        lambda hold, _: ledger.capture(hold, amount="11", force=True, **texts()),
     ]
     async with await payment_ledger() as ledger:
         for name in NAMES:
@@ -103,6 +104,7 @@ def assert_equal_row(account, entry, row):
         expected[name] = str(getattr(entry, name))
         row[name] = str(row[name])  # also compares the number of decimals
     expected["account"] = account
+    expected["forced"] = bool(entry.forced)
     expected["block_index"] = expected.pop("index")
     expected["recorded_at"] = datetime.fromisoformat(expected.pop("timestamp"))
     del row["next"]
@@ -116,6 +118,7 @@ def test_pages_equal_the_pages_of_the_node(database, ledger, seed):
     blocks, entries = asyncio.run(generate(seed)) if seed else ledger
     kinds = {one.kind for rows in entries.values() for one in rows}
     assert 9 == len(kinds)
+    assert any(entry.forced for rows in entries.values() for entry in rows)
     copy_into_partitions(database, blocks)
     assert_equal_pages(database, entries, page_sizes=(1, 7, 1000))
 

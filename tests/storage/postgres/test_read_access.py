@@ -10,12 +10,13 @@ import pytest
 import pytest_asyncio
 from psycopg.errors import InsufficientPrivilege
 
+from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 from bitnexus.storage.postgres import schema
 from tests.support.manual import examples
 
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]
 
-RELEASES = {"0.3": (2, 0), "0.4": (3, 0), "0.10": (4, 7), "0.12": (4, 9)}
+RELEASES = {"0.3": (2, 0), "0.4": (3, 0), "0.10": (4, 7), "0.12": (4, 9), "0.13": (4, 10)}
 """The chain format, and the last revision that the release installs."""
 HISTORY = """
     SELECT bitnexus.make_partitions(4096);
@@ -141,7 +142,7 @@ async def test_an_upgrade_discloses_nothing_to_a_randomly_restricted_role(owner,
         async with owner.transaction(force_rollback=True):
             statements = await restrict(owner, Random(f"{release} {seed}"))
             before = await visible_secrets(owner)
-            await install(owner, 4)
+            await install(owner, MAX_CHAIN_FORMAT)
             assert set() == await visible_secrets(owner) - before, (seed, statements)
             sizes.add(len(before))
     assert len(sizes) > 3
@@ -151,7 +152,7 @@ async def test_an_upgrade_discloses_nothing_to_a_randomly_restricted_role(owner,
 async def test_a_role_with_all_tables_gets_every_new_table_and_view(owner, release):
     await install(owner, *release)
     await owner.execute(f"{ROLES}; {ALL_TABLES}")
-    await install(owner, 4)
+    await install(owner, MAX_CHAIN_FORMAT)
     assert await relations(owner) == await readable(owner)
     assert [] == await column(owner, AUDIT)
 
@@ -173,7 +174,7 @@ async def test_a_restricted_reader_of_records_gets_no_table_of_accounts(owner, r
     await owner.execute(f"{ROLES}; {ALL_TABLES}; {restriction}")
     await owner.execute("ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO tenant")
     before = await readable(owner)
-    await install(owner, 4)
+    await install(owner, MAX_CHAIN_FORMAT)
     assert before == await readable(owner)
 
 
@@ -189,7 +190,7 @@ async def test_a_tenant_keeps_its_own_rows_of_the_revised_views(owner):
             f"ALTER TABLE bitnexus.{table} ENABLE ROW LEVEL SECURITY;"
             f"CREATE POLICY own ON bitnexus.{table} USING ({POLICIES[table]})"
         )
-    await install(owner, 4)
+    await install(owner, MAX_CHAIN_FORMAT)
     await owner.execute("SET LOCAL ROLE tenant")
     assert 1 == len(await column(owner, "SELECT account FROM bitnexus.accounts"))
     assert 3 == len(await column(owner, "SELECT memo FROM bitnexus.transfers"))
@@ -214,7 +215,7 @@ async def leaks_of_views(owner):
 async def test_no_view_shows_a_row_that_a_policy_hides(owner, release, access, table):
     await install(owner, *RELEASES[release])
     await owner.execute(HISTORY + ROLES)
-    await install(owner, 4)
+    await install(owner, MAX_CHAIN_FORMAT)
     await owner.execute(
         f"{access}; ALTER TABLE bitnexus.{table} ENABLE ROW LEVEL SECURITY;"
         f"CREATE POLICY own ON bitnexus.{table} USING ({POLICIES[table]})"
@@ -225,7 +226,7 @@ async def test_no_view_shows_a_row_that_a_policy_hides(owner, release, access, t
 
 async def test_every_view_refuses_a_role_that_is_restricted_on_all_tables(owner):
     await install(owner, 2)
-    await install(owner, 4)  # replaces views that already have the check
+    await install(owner, MAX_CHAIN_FORMAT)  # replaces views that already have the check
     await owner.execute(f"{ROLES}; {ALL_TABLES}")
     for table in POLICIES:
         await owner.execute(f"ALTER TABLE bitnexus.{table} ENABLE ROW LEVEL SECURITY")
@@ -245,7 +246,7 @@ async def test_every_view_refuses_a_role_that_is_restricted_on_all_tables(owner)
     ],
 )
 async def test_an_unrestricted_role_without_authors_reads_the_views(owner, change):
-    await install(owner, 4)
+    await install(owner, MAX_CHAIN_FORMAT)
     await owner.execute(
         f"{HISTORY}{ROLES}; GRANT SELECT ON bitnexus.transfers, bitnexus.entry_details TO tenant;"
         f"ALTER TABLE bitnexus.decisions ENABLE ROW LEVEL SECURITY; {change}; SET LOCAL ROLE tenant"
@@ -271,7 +272,7 @@ async def test_the_check_of_row_security_changes_no_scan_or_join(owner):
 
 
 async def test_the_query_of_the_manual_revokes_the_grants_of_earlier_releases(owner):
-    await install(owner, 4)
+    await install(owner, MAX_CHAIN_FORMAT)
     await owner.execute(HISTORY + ROLES)
     derived = (
         "bitnexus.entry_details, bitnexus.open_holds, bitnexus.hold_states, bitnexus.period_locks,"
@@ -304,7 +305,7 @@ ALL_ROWS = "CREATE POLICY whole ON bitnexus.decisions TO staff USING (true)"
     ],
 )
 async def test_the_query_of_the_manual_omits_only_roles_that_see_all_rows(owner, change, is_listed):
-    await install(owner, 4)
+    await install(owner, MAX_CHAIN_FORMAT)
     await owner.execute(
         f"{ROLES}; GRANT SELECT ON bitnexus.blocks, bitnexus.decisions, bitnexus.entries,"
         " bitnexus.entry_details TO staff WITH GRANT OPTION;"

@@ -111,7 +111,7 @@ def build(dsn):
 def test_queries_find_exactly_the_matching_transfers(dsn, blocks):
     asyncio.run(copy_blocks(dsn, blocks[:-1]))
     result = run("checkpoint", "prepare", "--postgres", dsn, "--search-indexes")
-    assert "version 4; the search indexes are complete" in result.stdout
+    assert "version 5; the search indexes are complete" in result.stdout
     asyncio.run(copy_blocks(dsn, blocks, len(blocks) - 1))  # has a long metadata value
     assert (None, blocks) == asyncio.run(compare_and_restore(dsn, blocks))
     sql(dsn, "GRANT USAGE ON SCHEMA bitnexus TO reader")
@@ -130,9 +130,10 @@ def test_queries_find_exactly_the_matching_transfers(dsn, blocks):
 
 def test_old_ledger_is_searched_by_index_and_without_jit(dsn, server):
     assert [("on",)] == sql(dsn, "SHOW jit")
-    asyncio.run(prepare(dsn, role=None, chain_format=3))
+    asyncio.run(prepare(dsn, role=None, chain_format=None))
     sql(dsn, OLD_LEDGER)
     build(dsn)
+    assert "Seq Scan" not in str(sql(dsn, f"EXPLAIN {QUERIES['Forced operations']}"))
     for name, subject in {
         "invoice": "metadata",
         "amount": "amount",
@@ -244,7 +245,7 @@ def test_logical_replica_of_the_manual_receives_new_partitions(dsn, server, bloc
     asyncio.run(copy_blocks(dsn, blocks))
     sql(dsn, publish)
     sql(server, "CREATE DATABASE replica")
-    asyncio.run(prepare(replica, role=None, chain_format=3))
+    asyncio.run(prepare(replica, role=None, chain_format=None))
     sql(replica, add_partition)
     # Within one server, the slot must exist before the subscription.
     sql(primary, "SELECT pg_create_logical_replication_slot('copy', 'pgoutput')")

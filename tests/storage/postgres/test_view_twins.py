@@ -5,6 +5,7 @@ A new field therefore fails until the view has its column, or until it is listed
 """
 
 import asyncio
+from contextlib import suppress
 from datetime import date, datetime
 from decimal import Decimal
 from uuid import UUID
@@ -14,7 +15,7 @@ import psycopg
 import pytest
 from psycopg.rows import dict_row
 
-from bitnexus import FileSigner
+from bitnexus import DeclinedError, FileSigner
 from tests.node.payment_books import blocks_of, payment_ledger
 from tests.storage.postgres.copies import copy_blocks
 
@@ -45,6 +46,22 @@ OMITTED = {
 }
 
 
+async def force_payments(ledger):
+    """Capture a hold in each state with force, and force each other kind of operation."""
+    await ledger.transfer("ada:wallet", "fees", "9000", "EUR", force=True, id="offline")
+    await ledger.reverse("offline", amount="1", force=True)
+    for name in ("voided", "expired", "partial"):
+        await ledger.transfer("ada:wallet", "shop", "5", "EUR", hold_s=5, force=True, id=name)
+    await ledger.void("voided")
+    await ledger.increase("partial", amount="2", hold_s=900, force=True)
+    await ledger.advance(seconds=6)
+    for hold in ("voided", "expired", "partial", "stay", "offline"):
+        with suppress(DeclinedError):
+            await ledger.capture(hold, amount="6", final=False, force=True)
+    await ledger.capture("open", amount="99", force=True, id="tip")
+    await ledger.reverse("tip", force=True)
+
+
 @pytest.fixture(scope="module")
 def books(tmp_path_factory):
     """Return the blocks of a ledger, and the node's results for each view."""
@@ -55,6 +72,7 @@ def books(tmp_path_factory):
             await ledger.update_account("bank", keys=[signer.public_key])
             payment = await ledger.prepare(ledger.transfer, "bank", "fees", "1", "EUR")
             await ledger.submit_prepared(payment.sign(signer))
+            await force_payments(ledger)
             blocks = await blocks_of(ledger)
             shown = [await ledger.block(block.index) for block in blocks]
             ids = [transfer.id for block in shown for transfer in block.transfers]
@@ -72,6 +90,8 @@ def comparable(field, value):
     """Convert a field of a result, or the column with that name, to their common form."""
     if field in {"keys", "signers", "threshold"}:
         return value or None
+    if field == "forced":
+        return bool(value)
     if value is None or value is msgspec.UNSET:
         return None
     if field in {"postings", "remaining"}:
