@@ -53,9 +53,10 @@ async def has_account(ledger: LedgerClient, name: str, consistency: Consistency)
 
 
 def status_text(transfer: Transfer) -> str:
-    """Return a transfer's status, with the reason if it was declined."""
+    """Return a transfer's status, with the reason if it was declined, and any override."""
     reason = transfer.reason
-    return transfer.status if reason is None else f"declined: {reason.replace('_', ' ')}"
+    text = transfer.status if reason is None else f"declined: {reason.replace('_', ' ')}"
+    return f"{text}, forced" if transfer.forced else text
 
 
 def place_text(receipt: Receipt | HistoryItem) -> str:

@@ -57,6 +57,10 @@ _CONCLUSIONS: Final = {
 }
 _REVERSED: Final = "The proof is valid: this reversal returned the money of an earlier transfer."
 _GROUPED: Final = " It is one operation of a group. The proof does not show the other operations."
+_FORCED: Final = (
+    " This operation was FORCED: it could override floors, ceilings, freezes and the state of a"
+    " hold."
+)
 _UNLISTED: Final = (
     " The proof does not show when earlier transfers were recorded, so the {} may be backdated."
 )
@@ -96,7 +100,7 @@ def report_decision(
             "warnings": proved.warnings,
         }
         parts |= {"net_amounts": proved.net_amounts, "signed_by": proved.signed_by}
-        parts |= {"author": proved.author}
+        parts |= {"author": proved.author, "forced": proved.forced}
         parts |= {"held_amounts": proved.held_amounts, "remaining": proved.remaining}
         write_json({**summary, **parts, "withheld_results": proved.withheld_results, **place})
     else:
@@ -121,6 +125,8 @@ def report_decision(
         is_reversal = proved.outcome == "posted" and operation.get("type") == "reverse"
         usual = _REVERSED if is_reversal else _CONCLUSIONS[proved.outcome]
         verdict = (conclusion or usual) + _GROUPED * ("group" in operation)
+        if proved.forced and proved.reason is None:
+            verdict += _FORCED
         print_verdict(verdict, proved, is_known=is_known)
         _print_warnings(proved.warnings)
         _print_rows(summary, proved.facts, operation, signed, state or {}, hidden, place)
@@ -392,6 +398,7 @@ def _entry_fields(entry: ProvedEntry) -> dict[str, object]:
         "id": str(entry.id),
         "outcome": entry.outcome,
         "operation": entry.operation,
+        "forced": entry.forced,
         "signed_by": entry.signed_by,
         "state": _state_fields(entry.state),
         "index": entry.index,
@@ -407,7 +414,8 @@ def _entry_row(entry: dict[str, Any], by: str) -> list[str]:
     amounts = (state[name] for name in ("amount", "balance", "held"))
     texts = (operation.get(name, "") for name in ("reference", "memo"))
     times = [entry["date"], entry["timestamp"]] if by == "date" else [entry["timestamp"]]
-    return [str(state["version"]), *times, entry["outcome"], *amounts, *texts]
+    outcome = f"{entry['outcome']}, forced" if entry["forced"] else entry["outcome"]
+    return [str(state["version"]), *times, outcome, *amounts, *texts]
 
 
 def _time_text(timestamp_us: int | None) -> str | None:

@@ -275,6 +275,11 @@ class ProvedDecision:
         """The account whose state or decline facts are in `document`, if there is one."""
         return self.state.account if self.state else self.facts.get("account")
 
+    @property
+    def forced(self) -> bool | None:
+        """Whether the request had `force`, or None if the proof withholds the operation."""
+        return None if self.operation is None else "force" in self.operation
+
 
 def verify_decision(
     raw: bytes | str,

@@ -83,6 +83,11 @@ class ProvedEntry:
     """The booking date. None if the operation opens or changes the account, or is withheld. In a
     short proof, members attest the date of a withheld operation."""
 
+    @property
+    def forced(self) -> bool | None:
+        """Whether the request had `force`, or None if the proof withholds the operation."""
+        return None if self.operation is None else "force" in self.operation
+
 
 @dataclass(frozen=True, slots=True)
 class ProvedStatement:

@@ -3,7 +3,8 @@
 The *steps* of an entry are the entry itself and, for a capture, its hold and each earlier increase
 that reserved money. `node/web/marks.js` follows the same rules:
 
-- A `hold-key` signed the hold and each of those increases.
+- A `hold-key` signed the hold and each of those increases. A forced capture has none, because it
+  can take more than those keys approved.
 - A key is listed if an account that the entry debits listed it when the key signed for that
   account's money. The ledger checks no other keys, and a client can name any other account.
 - An entry has the group tags of all its steps.
@@ -132,6 +133,8 @@ class Approvals:
                 self._holds[terms.original] = _Hold(keys, group_tags)
             return []
         hold = self._holds.get(terms.original, _Hold()) if isinstance(terms, Capture) else _Hold()
+        if terms.options.force:
+            hold = _Hold(group_tags=hold.group_tags)
         payers = {state.name for state in decision.accounts if state.amount < 0}
         unlisted = [key for key, names in hold.keys.items() if payers <= names]
         unlisted += [key for key in signed if payers <= _not_listing(key, decision.accounts)]

@@ -29,7 +29,7 @@ _LIKE_SEMICOLON: Final = r"\u037e\u061b\ufe14\ufe54\uff1b"
 _LIKE_COMMA: Final = r"\u060c\u201a\ufe50\uff0c"
 _IMITATION: Final = re.compile(
     r"[\u202a-\u202e\u2066-\u2069]"
-    rf"|[{_LIKE_SEMICOLON}{_LIKE_COMMA}](?=.*(?:signer|hold-key|author):)"
+    rf"|[{_LIKE_SEMICOLON}{_LIKE_COMMA}](?=.*(?:signer|hold-key|author|forced):)"
 )
 """Matches what can reorder a heading or imitate its tags, but not the punctuation of prose."""
 
@@ -132,6 +132,9 @@ class Journal:
         second_date = f"={recording_time(transfer).date()}" if self._trail else ""
         heading = f"{second_date} * ({transfer.id}) {self._text(_IN_MEMO, transfer.memo or '')}"
         kind = "" if transfer.kind == "transfer" else transfer.kind
+        own_tags = [("reference", transfer.reference or ""), ("kind", kind)]
+        if transfer.forced:
+            own_tags.append(("forced", "yes"))
         audit_tags = self._trail.tags(transfer) if self._trail else []
         return (
             transfer.date,
@@ -139,7 +142,7 @@ class Journal:
             transfer.position,
             transfer.id,
             heading.rstrip(),
-            self._tags_text([("reference", transfer.reference or ""), ("kind", kind)]),
+            self._tags_text(own_tags),
             self._tags_text(audit_tags),
             msgspec.msgpack.encode(changes),
             "author" in dict(audit_tags),

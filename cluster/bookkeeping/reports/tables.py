@@ -28,7 +28,7 @@ BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
 RECORD_COLUMNS: Final = ("time_utc", "kind", "amount", "currency", "details", "id", "block", "date")
 ACCOUNT_COLUMNS: Final = (
     *("date", "recorded", "kind", "status", "counterparty", "memo", "reference"),
-    *("amount", "balance", "held", "currency", "transfer"),
+    *("amount", "balance", "held", "currency", "transfer", "forced"),
 )
 TRIAL_BALANCE_COLUMNS: Final = (
     *("account", "currency", "opening", "money_in", "money_out", "balance"),
@@ -58,7 +58,8 @@ def account_cells(row: StatementRow) -> tuple[Cell, ...]:
     when = dt.date.fromisoformat(row.date), _naive(dt.datetime.fromisoformat(row.recorded))
     texts = (row.kind, row.status, ", ".join(row.counterparties), row.memo, row.reference)
     amounts = (row.amount, row.balance, row.held, row.currency)
-    return (*when, *(text or "" for text in texts), *amounts, row.transfer or "")
+    forced = "yes" if row.forced else ""
+    return (*when, *(text or "" for text in texts), *amounts, row.transfer or "", forced)
 
 
 def balance_cells(statement: Statement, title: str, *, is_opening: bool) -> tuple[Cell, ...]:
@@ -66,7 +67,7 @@ def balance_cells(statement: Statement, title: str, *, is_opening: bool) -> tupl
     label, amounts = "closing balance", (statement.closing_balance, statement.closing_held)
     if is_opening:
         label, amounts = "opening balance", (statement.opening_balance, statement.opening_held)
-    return ("", "", label, "", "", title, "", "", *amounts, statement.currency, "")
+    return ("", "", label, "", "", title, "", "", *amounts, statement.currency, "", "")
 
 
 def trial_balance_cells(

@@ -255,6 +255,8 @@ def _shown(row: Sequence[tables.Cell], by: str) -> list[tables.Cell]:
     cells = dict(zip(tables.ACCOUNT_COLUMNS, row, strict=True))
     if not cells["transfer"]:
         cells["memo"] = ""  # the title is above the table
+    if cells["forced"]:
+        cells["status"] = f"{cells['status']}, forced"
     if by == "time":
         cells["date"] = cells["recorded"]
     return [cells[name] for name in _SHOWN]
