@@ -75,11 +75,8 @@ def load(ledger, *programs, **variables):
 @pytest.mark.parametrize("name", RECIPES)
 def test_a_payment_recipe(name):
     """`test_payment_recipes.py` runs a second worker at each call."""
-    setup = [examples_in(RECIPES_PAGE, "python")[0]]
-    if name == "Forced reversal":
-        setup += [RECIPES["Percentage split"], RECIPES["Conditional account update"]]
-        setup += ['ledger.transfer("bank", "shop", "1.00", "EUR")']
-    check(lambda ledger: load(ledger, *setup), RECIPES[name], workers=1)
+    setup = examples_in(RECIPES_PAGE, "python")[0]
+    check(lambda ledger: load(ledger, setup), RECIPES[name], workers=1)
 
 
 @pytest.mark.thorough

@@ -70,9 +70,9 @@ def test_the_commands_with_the_guide_s_tokens(tmp_path, served):
 
     environment["BITNEXUS_WEBHOOK_SECRET"] = shell(f"{secret}; echo -n $BITNEXUS_WEBHOOK_SECRET")
     shell("bitnexus cluster upgrade", "admin")  # unlike `bitnexus up`, the fixture has format 3
-    shell(tokens, "admin")
+    served.tokens["service"] = re.search(r"bnx_\S+", shell(tokens, "admin"))[0]
     shell(accounts)
-    with background(service.replace("8080", "0"), **options("market-pay")) as web:
+    with background(service.replace("8080", "0"), **options("service")) as web:
         port = web.stdout.readline().strip().rpartition(":")[2]
         outcomes = re.findall(r"# (\w+)", requests)
         assert outcomes * 2 == shell(requests.replace("8080", port) * 2).split()
@@ -90,7 +90,7 @@ def test_the_commands_with_the_guide_s_tokens(tmp_path, served):
     # The same service again, with authorisations that last a second instead of seven days.
     source = tmp_path / "marketplace.py"
     source.write_text(source.read_text().replace("7 * DAY_S", "1"))
-    with background(service.replace("8080", "0"), **options("market-pay")) as web:
+    with background(service.replace("8080", "0"), **options("service")) as web:
         port = web.stdout.readline().strip().rpartition(":")[2]
         put, _, order, *_ = requests.replace("8080", port).splitlines()
         assert "ok\n" == shell(f"{put}\n{order.replace('o1', 'o3')}")

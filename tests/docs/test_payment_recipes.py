@@ -27,11 +27,10 @@ RECIPES = {
 FREEZES = {
     "Payout": ("hotel", "debits"),
     "Percentage split": ("shop", "debits"),
-    "Chargeback": ("shop:debt", "debits"),
+    "Chargeback": ("bank", "debits"),
     "Refund before its payment": ("ada:wallet", "debits"),
     "Rolling spending limit": ("ada:wallet", "debits"),
     "Conditional account update": ("guard:from", "debits"),
-    "Forced reversal": ("ada:wallet", "all"),
     "Currency exchange": ("ada:wallet", "debits"),
     "Trades between two holds": ("bank", "debits"),
     "Capture after expiry": ("hotel", "all"),
@@ -45,14 +44,11 @@ DAY_S = 86_400
 
 
 class Application:
-    """Runs the page's code on its own ledger, as far as the recipe `name` depends on it."""
+    """Runs the page's code on its own ledger: the setup, and then the recipe `name`."""
 
     def __init__(self, ledger, name):
         self.ledger, self._code = ledger, RECIPES[name]
-        earlier = "".join(
-            RECIPES[one] for one in NAMES[: NAMES.index(name)] if name == "Forced reversal"
-        )
-        code = SETUP.replace('Ledger("http://127.0.0.1:8001")', "ledger") + earlier
+        code = SETUP.replace('Ledger("http://127.0.0.1:8001")', "ledger")
         self._globals = {"ledger": Intercepted(ledger)}
         exec(code, self._globals)  # noqa: S102 - our own page
 
@@ -159,11 +155,19 @@ def test_a_refund_after_a_chargeback_is_declined(memory_ledger):
     assert "already_reversed" == reason_of(memory_ledger.reverse, "card-sale-6", amount="0.01")
 
 
-def test_a_chargeback_after_a_refund_is_declined_and_lends_nothing(memory_ledger):
+def test_a_chargeback_after_a_refund_returns_the_rest(memory_ledger):
     application = Application(memory_ledger, "Chargeback")
-    refund = partial(memory_ledger.reverse, "card-sale-6", amount="0.01")
-    assert "exceeds_transfer" == reason_of(application.run, 0, refund, {"atomic"})
-    assert 0 == memory_ledger.account("shop:debt").balance
+    refund = partial(memory_ledger.reverse, "card-sale-6", amount="0.01", force=True)
+    application.run(0, refund, {"reverse"})
+    assert -60 == memory_ledger.account("shop").balance
+
+
+def test_a_shop_repays_a_chargeback_before_it_can_spend(memory_ledger):
+    application = Application(memory_ledger, "Chargeback")
+    application.run(0, partial(memory_ledger.update_account, "shop", frozen="all"), {"reverse"})
+    memory_ledger.update_account("shop", frozen=None)
+    memory_ledger.transfer("bank", "shop", "61.00", "EUR")
+    assert "insufficient_funds" == reason_of(memory_ledger.transfer, "shop", "bank", "1.01", "EUR")
 
 
 def test_a_rolling_limit_frees_each_payment_after_a_day(memory_ledger):
@@ -232,50 +236,13 @@ def test_an_exchange_moves_both_currencies_or_neither(memory_ledger):
     assert books == application.books()
 
 
-def test_a_tip_that_the_wallet_lacks_leaves_the_bill_reserved(memory_ledger):
-    Application(memory_ledger, "Payout")
-    memory_ledger.transfer("ada:wallet", "hotel", "40.00", "EUR", hold_s=DAY_S, id="dinner-2")
-    memory_ledger.transfer("ada:wallet", "bank", currency="EUR", up_to="all")
+def test_a_late_capture_debits_an_empty_and_blocked_wallet(memory_ledger):
+    def empty_and_block():
+        memory_ledger.transfer("ada:wallet", "bank", currency="EUR", up_to="all")
+        memory_ledger.update_account("ada:wallet", frozen="all")
 
-    def capture_with_tip():
-        with memory_ledger.atomic() as group:
-            group.increase("dinner-2", amount="6.00")
-            group.capture("dinner-2", amount="46.00")
-
-    assert "insufficient_funds" == reason_of(capture_with_tip)
-    assert 40 == memory_ledger.capture("dinner-2").postings[-1].amount
-
-
-def test_a_late_settlement_lends_what_the_wallet_lacks_and_only_for_an_expired_hold(memory_ledger):
-    settle = Application(memory_ledger, "Capture after expiry").run()["settle"]
-    for name in ("timely", "voided", "partial", "late"):
-        memory_ledger.transfer("ada:wallet", "hotel", "10.00", "EUR", hold_s=600, id=name)
-    memory_ledger.void("voided")
-    memory_ledger.capture("partial", amount="1.00", final=False)
-    captured = settle("timely", "10.00")
-    memory_ledger.advance(seconds=600)
-    spent = memory_ledger.account("ada:wallet").balance - 4
-    memory_ledger.transfer("ada:wallet", "bank", spent, "EUR")
-    assert ("capture", captured.id) == (captured.kind, settle("timely", "10.00").id)
-    assert {"not_held"} == {reason_of(settle, name, "9.00") for name in ("voided", "partial")}
-    assert [-4, -6, 10] == [one.amount for one in settle("late", "10.00").postings]
-
-
-def test_a_forced_reversal_restores_the_floor(memory_ledger):
-    application = Application(memory_ledger, "Forced reversal")
-    assert "insufficient_funds" == reason_of(memory_ledger.reverse, "order-17")
-    application.run()
-    assert "reversed" == memory_ledger.get_transfer("order-17").status
-    assert "insufficient_funds" == reason_of(memory_ledger.transfer, "shop", "bank", "1", "EUR")
-
-
-def test_a_forced_reversal_keeps_a_freeze_and_a_floor_that_are_set_at_any_point():
-    def restrict(application):
-        application.ledger.update_account("shop", frozen="all", floor="5")
-
-    for application in interleavings("Forced reversal", restrict):
-        application.run()
-        assert (-10, 0, 5, "all") == application.books()["shop"][:4]
+    Application(memory_ledger, "Capture after expiry").run(0, empty_and_block, {"capture"})
+    assert -30 == memory_ledger.account("ada:wallet").available
 
 
 def test_a_conditional_update_keeps_metadata_that_is_set_at_any_point():

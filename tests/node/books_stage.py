@@ -36,7 +36,6 @@ TOKENS = {
     "ada-manage": (frozenset({Right.MANAGE}), ["ada-*"]),
     "eve": (_TELLER, ["eve-*"]),
     "pe-read": (frozenset({Right.READ}), ["pe*"]),  # this scope includes the user of period locks
-    "market-pay": (frozenset({Right.PAY}), ["market:*"]),
     "market-read": (frozenset({Right.READ}), ["market:*"]),
 }
 

@@ -18,9 +18,8 @@ def add_customer(ledger: Ledger, customer: int, daily_limit: int = 500) -> None:
 
 
 def add_seller(ledger: Ledger, seller: int) -> None:
-    """Open an account for earnings, and a debt account that cannot be overpaid."""
+    """Open an account for earnings."""
     ledger.open_account(f"market:seller:{seller}", currency="EUR")
-    ledger.open_account(f"market:seller:{seller}:debt", currency="EUR", floor=None, ceiling=0)
 
 
 def freeze_customer(ledger: Ledger, customer: int, *, frozen: bool = True) -> None:

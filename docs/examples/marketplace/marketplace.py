@@ -174,25 +174,16 @@ class Marketplace:
 
     def _charge_back(self, name: str, order: str, amount: Decimal) -> None:
         seller = f"market:seller:{self._order(order)[0]}"
-        with self.ledger.atomic() as group:
-            group.transfer(f"{seller}:debt", seller, amount, "EUR")
-            to_card = [(seller, amount.copy_negate(), "EUR"), ("market:cards", amount, "EUR")]
-            group.reverse(f"market:sale:{order}", postings=to_card, id=f"market:cb:{name}")
-            group.transfer(seller, f"{seller}:debt", currency="EUR", up_to=amount, at_least=0)
+        to_card = [(seller, amount.copy_negate(), "EUR"), ("market:cards", amount, "EUR")]
+        sale = f"market:sale:{order}"
+        self.ledger.reverse(sale, postings=to_card, force=True, id=f"market:cb:{name}")
 
     def _pay_out(self, name: str, seller: int) -> Statement | None:
-        account = f"market:seller:{seller}"
-        with self.ledger.atomic() as group:
-            group.transfer(account, f"{account}:debt", currency="EUR", up_to="all", at_least=0)
-            group.transfer(
-                account,
-                "market:bank",
-                currency="EUR",
-                up_to="all",
-                at_least=0,
-                id=f"market:payout:{name}",
-            )
-        if not (moved := group.results[1].postings):
+        route = f"market:seller:{seller}", "market:bank"
+        payout = self.ledger.transfer(
+            *route, currency="EUR", up_to="all", at_least=0, id=f"market:payout:{name}"
+        )
+        if not (moved := payout.postings):
             return None
         return "INSERT INTO payouts VALUES (?, ?, ?)", (name, seller, str(moved[-1].amount))
 

@@ -40,7 +40,7 @@ def open_accounts(ledger):
 @contextmanager
 def start(ledger, database=":memory:"):
     """Start the service as in production, with its token's rights."""
-    with ledger.client(may=["pay"], users=["market:*"]) as client:
+    with ledger.client(may=["pay", "force"], users=["market:*"]) as client:
         market = Marketplace(client, database)
         with closing(market.db):
             market.recover()
