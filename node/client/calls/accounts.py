@@ -1,6 +1,7 @@
 """`AccountReader`: reads accounts by name, alone or in a shared request."""
 
 from collections.abc import Awaitable, Iterable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -96,9 +97,13 @@ def split_names(names: Iterable[str]) -> list[list[str]]:
 
     A name that does not fit alone is dropped, because no account has such a long name.
     """
+    distinct = list(dict.fromkeys(names))
+    with suppress(UnicodeEncodeError):
+        if distinct and len(quote(msgspec.json.encode(distinct).decode())) <= MAX_NAMES_BYTES:
+            return [distinct]
     parts: list[list[str]] = []
     free_bytes = 0
-    for name in dict.fromkeys(names):
+    for name in distinct:
         try:
             size_bytes = len(quote(msgspec.json.encode(name).decode() + ","))
         except UnicodeEncodeError as error:
