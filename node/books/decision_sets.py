@@ -352,11 +352,10 @@ class DecisionSet:
             self._peers[one.receipt.id] = peers
 
 
-def with_known_original(follow_up: Recorded, stored_original: bytes) -> Recorded | None:
+def with_known_original(follow_up: Recorded, original: Decision) -> Recorded | None:
     """Complete an accepted follow-up, or return None if `with_original` must read more."""
     if _before_capture(follow_up) is not None and _ends_transfer(follow_up):
         return None
-    original = decode_decision(stored_original)
     if not isinstance(terms := original.operation.terms, TransferTerms):
         return None  # a reversed capture inherits the texts of its hold
     released = released_by(original, follow_up.decision, None)

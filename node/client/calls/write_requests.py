@@ -1,5 +1,6 @@
 """Converts an operation's canonical bytes to the HTTP request from which a node rebuilds them."""
 
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 from uuid import UUID
 
@@ -52,7 +53,40 @@ def single_request(raw: bytes, source: IdSource) -> Request:
     return Request(method, path, body, is_timed=True, subjects=subjects)
 
 
-def _body(raw: bytes, operation: terms.Operation, uuid: str, source: IdSource) -> dict[str, Any]:
+def transfers_body(raws: list[bytes], ids: Sequence[str]) -> bytes:
+    """Return the body of a batch of transfers. `ids` has the text of each id, or else its UUID."""
+    source = IdSource()
+    bodies = [
+        _body(raw, operation, identifier, source, _pair_or_postings)
+        for raw, operation, identifier in zip(raws, terms.decode_operations(raws), ids, strict=True)
+    ]
+    return msgspec.json.encode({"transfers": bodies})
+
+
+def _postings(postings: tuple[terms.Posting, ...]) -> dict[str, Any]:
+    return {"postings": _lines(postings)}
+
+
+def _pair_or_postings(postings: tuple[terms.Posting, ...]) -> dict[str, Any]:
+    """Return `from` and `to` if they result in the same postings, because they decode faster."""
+    debit, credit = postings[0], postings[-1]
+    if len(postings) > terms.MIN_POSTINGS or not debit.amount.startswith("-"):
+        return _postings(postings)
+    return {
+        "from": debit.account,
+        "to": credit.account,
+        "amount": credit.amount,
+        "currency": credit.currency,
+    }
+
+
+def _body(
+    raw: bytes,
+    operation: terms.Operation,
+    uuid: str,
+    source: IdSource,
+    moved: Callable[[tuple[terms.Posting, ...]], dict[str, Any]] = _postings,
+) -> dict[str, Any]:
     """Return the JSON object. A scoped token must send the key or the text of a derived id."""
     wanted = operation.terms
     body: dict[str, Any] = {"id": source.text or uuid}
@@ -64,7 +98,7 @@ def _body(raw: bytes, operation: terms.Operation, uuid: str, source: IdSource) -
         body["metadata"] = msgspec.msgpack.decode(operation.payload)
     if isinstance(wanted, terms.TransferTerms):
         draw = wanted.options.draw
-        body |= {"postings": _lines(wanted.postings)} if draw is None else _drawn(draw)
+        body |= moved(wanted.postings) if draw is None else _drawn(draw)
         if wanted.hold_s or wanted.if_version:
             body |= _given(hold_s=wanted.hold_s, if_version=dict(wanted.if_version) or None)
     elif isinstance(wanted, terms.RecordTerms):

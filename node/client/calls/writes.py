@@ -12,15 +12,19 @@ from typing import Any, Final
 import msgspec
 
 from bitnexus.consensus.accounts.operations import MAX_BATCH_OPERATIONS
-from bitnexus.consensus.payload import DECODE_ERRORS
+from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
 from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.client import errors
 from bitnexus.node.client.calls import records
 from bitnexus.node.client.calls.arguments import LEDGER_PATH, validating
 from bitnexus.node.client.calls.coalescing import MAX_TOGETHER, MAX_TOGETHER_BYTES, Coalescer
 from bitnexus.node.client.calls.session import Session
-from bitnexus.node.client.calls.transfer_batches import plain_batch
-from bitnexus.node.client.calls.write_requests import member_of, request_of, single_request
+from bitnexus.node.client.calls.write_requests import (
+    member_of,
+    request_of,
+    single_request,
+    transfers_body,
+)
 from bitnexus.node.client.policy.failover import Call
 from bitnexus.node.client.policy.messages import Request, Response
 from bitnexus.node.client.policy.outcomes import (
@@ -34,7 +38,7 @@ from bitnexus.node.protocol.account_shapes import FailedTransfer, read_listed, r
 from bitnexus.node.protocol.account_types import Account, DeclinedError, ReplayedTransfer, Transfer
 from bitnexus.node.protocol.input import account_requests, operation_lists
 from bitnexus.node.protocol.input.account_requests import NewTransfer, check_batch_size
-from bitnexus.node.protocol.input.identifiers import IdSource, warn_if_ambiguous
+from bitnexus.node.protocol.input.identifiers import IdSource, text_id_of, warn_if_ambiguous
 from bitnexus.node.protocol.input.operation_lists import Draft
 from bitnexus.node.protocol.input.signing import KeyedSigners, listed_signatures, sign_all
 from bitnexus.node.protocol.input.uuid7 import uuid_texts
@@ -125,8 +129,15 @@ class Writer:
         """Decide transfers separately and in order."""
         for new in news:
             warn_if_ambiguous(getattr(new, "id", None))
-        plain = None if self.signers else plain_batch(news)
-        content, ids = plain or await self._transfers_body(news, timeout_s)
+        with validating():
+            check_batch_size("transfers", len(news))
+        raws = await self.sign(_encode_all(news), timeout_s)
+        with validating():
+            check_batch_size("transfers", len(raws), sum(map(len, raws)))
+        ids = uuid_texts(list(map(transaction_id, raws)))
+        content = transfers_body(
+            raws, [text_id_of(new.id) or uuid for new, uuid in zip(news, ids, strict=True)]
+        )
         path = f"{LEDGER_PATH}transfers/batch"
         request = Request("POST", path, content, is_timed=True, subjects=ids)
         call = self._session.call(timeout_s)
@@ -157,20 +168,6 @@ class Writer:
         if self._session.transport.shares_requests and write.shape in _SHARED_SHAPES:
             return self._operations.call(write, len(write.raw), call)
         return self._send_one(write, call)
-
-    async def _transfers_body(
-        self, news: Sequence[NewTransfer], timeout_s: float | None
-    ) -> tuple[bytes, list[str]]:
-        """Validate and sign any transfers. Return their body and their UUIDs."""
-        with validating():
-            check_batch_size("transfers", len(news))
-        raws = await self.sign([_encode(number, new) for number, new in enumerate(news)], timeout_s)
-        with validating():
-            check_batch_size("transfers", len(raws), sum(map(len, raws)))
-        sources = [IdSource.of(new.id, new.key) for new in news]
-        bodies = [body for _, body in map(request_of, raws, sources)]
-        content = msgspec.json.encode({"transfers": bodies})
-        return content, uuid_texts(list(map(transaction_id, raws)))
 
     def _send_write(self, write: Write | Sequence[Draft], call: Call) -> Awaitable[Any]:
         if isinstance(write, Write):
@@ -260,12 +257,18 @@ class Writer:
         return batch.results()
 
 
-def _encode(number: int, new: NewTransfer) -> bytes:
-    if not isinstance(new, NewTransfer):
-        kind = type(new).__name__
-        raise errors.UsageError(f"transfer {number} must be a NewTransfer, not {kind}")
-    with validating(f"transfers[{number}]."):
-        return account_requests.signed_as(account_requests.encode_transfer(new), new)
+def _encode_all(news: Sequence[NewTransfer]) -> list[bytes]:
+    raws: list[bytes] = []
+    try:
+        for new in news:
+            if not isinstance(new, NewTransfer):
+                kind = type(new).__name__
+                raise errors.UsageError(f"transfer {len(raws)} must be a NewTransfer, not {kind}")
+            raws.append(account_requests.signed_as(account_requests.encode_transfer(new), new))
+    except InvalidTransactionError as error:
+        field = f"transfers[{len(raws)}].{error.field}"
+        raise errors.InvalidContentError(field, error.detail) from None
+    return raws
 
 
 def _group_bytes(members: Sequence[Draft]) -> int:

@@ -1,4 +1,4 @@
-"""The fast path of `transfers()` sends what the general path sends, and accepts nothing more."""
+"""A node rebuilds the same canonical bytes from the body that `transfers()` sends."""
 
 import datetime as dt
 import itertools
@@ -10,10 +10,10 @@ import pytest
 from msgspec.structs import replace
 
 from bitnexus import NewTransfer
-from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_HOLD_S
+from bitnexus.consensus.accounts.operations import MAX_HOLD_S
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import transaction_id
-from bitnexus.node.client.calls.transfer_batches import plain_batch
+from bitnexus.node.client.calls.write_requests import transfers_body
 from bitnexus.node.protocol.input.account_requests import (
     NewPosting,
     NewTransferBatch,
@@ -28,6 +28,7 @@ SPLIT = NewTransfer(
         ["ada", -1, "EUR"],
     ]
 )
+CREDIT_FIRST = NewTransfer(postings=[("shop", "2", "EUR"), ("ada", "-2", "EUR")])
 TEXTS = ["", "é\n", "a\0", "\ud800", "x" * 256, "x" * 5000, 7, b"x", None]
 VALUES = {
     "id": [*TEXTS, UUID(int=7), UUID(int=7).hex, bytes(16), "e\u0301"],
@@ -53,35 +54,19 @@ VALUES = {
 CHANGES = [{name: value} for name, values in VALUES.items() for value in values]
 
 
-@pytest.mark.parametrize("base", [SIMPLE, SPLIT], ids=["simple", "split"])
+@pytest.mark.parametrize(
+    "base", [SIMPLE, SPLIT, CREDIT_FIRST], ids=["simple", "split", "credit first"]
+)
 def test_a_node_builds_the_same_bytes_from_the_body(base):
     taken = 0
     for one, other in itertools.combinations([{}, *CHANGES], 2):
         new = replace(base, **(one | other))
-        if (plain := plain_batch([new])) is None:
+        try:
+            raw = encode_transfer(new)
+        except InvalidTransactionError:
             continue
-        body, (identifier,) = plain
-        if new.id is None and new.key is None:
-            new = replace(new, id=identifier)
+        body = transfers_body([raw], [str(UUID(bytes=transaction_id(raw)))])
         (sent,) = msgspec.json.decode(body, type=NewTransferBatch).transfers
-        raw = encode_transfer(new)
         assert raw == encode_transfer(sent)
-        assert UUID(identifier).bytes == transaction_id(raw)
         taken += 1
     assert taken > 100
-
-
-def test_a_text_id_is_sent_as_text():
-    """A scoped token must send the text."""
-    body, _ = plain_batch([replace(SIMPLE, id="ada:order-17")])
-    assert b'"id":"ada:order-17"' in body
-
-
-def test_a_batch_beyond_a_limit_takes_the_general_path():
-    large = replace(SIMPLE, metadata="x" * 1000)
-    assert plain_batch([SIMPLE] * 2000) is not None
-    assert plain_batch([SIMPLE] * 2001) is None
-    assert plain_batch([large] * (MAX_BATCH_BYTES // len(encode_transfer(large)) + 1)) is None
-    with pytest.raises(InvalidTransactionError):
-        encode_transfer(huge := replace(SIMPLE, metadata="x" * 70_000))
-    assert plain_batch([huge]) is None
