@@ -9,11 +9,10 @@ from uuid import UUID
 import pytest
 import pytest_asyncio
 
-from bitnexus.consensus.accounts import results
 from bitnexus.node.books import account_reads
 from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 from tests.node.access_stage import bearer
-from tests.node.api.work_meter import STEP_BYTES, DecodeMeter
+from tests.node.api.work_meter import STEP_BYTES, DecodeMeter, watch_decisions
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import served_books
 
@@ -24,14 +23,9 @@ READERS = 24
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def books(tmp_path_factory):
-    meter, decode = DecodeMeter(), results.decode_stored
-
-    def counted(raw):
-        meter.total += len(raw)
-        return decode(raw)
-
+    meter = DecodeMeter()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(results, "decode_stored", counted)
+        watch_decisions(patch, meter.add)
         patch.setitem(FairScheduler.__init__.__kwdefaults__, "clock", meter.clock)
         patch.setattr("bitnexus.node.books.read_budget.monotonic", lambda: 0)
         async with served_books(tmp_path_factory.mktemp("books")) as served:

@@ -59,6 +59,22 @@ class Cost:
     """The size of all decisions that were decoded."""
 
 
+def watch_decisions(patch, count):
+    """Pass the size of the decisions to `count` whenever some are decoded."""
+    decode_stored, decode_all_stored = results.decode_stored, results.decode_all_stored
+
+    def single(raw):
+        count(len(raw))
+        return decode_stored(raw)
+
+    def several(raws):
+        count(sum(map(len, raws)))
+        return decode_all_stored(raws)
+
+    patch.setattr(results, "decode_stored", single)
+    patch.setattr(results, "decode_all_stored", several)
+
+
 class WorkMeter:
     """Create the meter before the server, whose scheduler then uses the meter as its clock."""
 
@@ -78,13 +94,10 @@ class WorkMeter:
                     patch.setattr(module, name, type("Decoder", (), {"decode": counted}))
         for codec in (msgspec.json, msgspec.msgpack):
             patch.setattr(codec, "decode", self._counted(codec.decode, Any))
-        decode_stored = results.decode_stored
+        watch_decisions(patch, self._count_read)
 
-        def read(raw):
-            self._cost.read_bytes += len(raw)
-            return decode_stored(raw)
-
-        patch.setattr(results, "decode_stored", read)
+    def _count_read(self, size_bytes):
+        self._cost.read_bytes += size_bytes
 
     @property
     def _units(self):
@@ -136,6 +149,9 @@ class DecodeMeter:
 
     def __init__(self):
         self.total = 0
+
+    def add(self, size_bytes):
+        self.total += size_bytes
 
     def clock(self):
         return self.total * SECONDS_PER_BYTE
