@@ -46,7 +46,7 @@ from bitnexus.node.books.read_budget import (
 )
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.recent import Place
-from bitnexus.storage.index.subjects import TRANSFER
+from bitnexus.storage.index.subjects import FORCED, TRANSFER
 
 SET_BYTES: Final = 96 << 10
 """A set ends after `STEP_ROWS` decisions, or after decisions of this size."""
@@ -150,6 +150,7 @@ class DecisionSet:
         """For each decision's id, the decisions that were read with it."""
         self._searched_ids: set[bytes] = set()
         self._located: dict[_FollowUps, list[Place]] = {}
+        self._forced: dict[int, Place] = {}
         self._add(rows)
 
     def clear(self) -> None:
@@ -223,26 +224,29 @@ class DecisionSet:
     ) -> Recorded | None:
         """Return the newest follow-up up to block `index`, if the transfer has ended.
 
-        A reversal that leaves nothing is usually the first follow-up, and is always the last. Only
-        a hold can change after its end, so only its search must cover the later history.
+        That is usually the first follow-up, so the search rarely covers the later history.
         `unchanged` has the ids of rows that are known to have no follow-ups.
         """
 
         def first(one: Recorded) -> _FollowUps | None:
-            if one.receipt.id in unchanged:
-                return None
-            return _oldest(one, index, None if is_hold(one.decision) else 1)
+            return None if one.receipt.id in unchanged else _oldest(one, index, 1)
+
+        def is_last(original: Recorded, follow_up: Recorded | None) -> bool:
+            if follow_up is None or not _ends_transfer(follow_up):
+                return False
+            # Only a forced capture can follow the end of a hold.
+            return not is_hold(original.decision) or self._last_forced(index) <= place_of(follow_up)
 
         def later(one: Recorded) -> _FollowUps | None:
             if (wanted := first(one)) is None or not (places := self._located.get(wanted)):
                 return None
-            if wanted.oldest is None or _ends_transfer(self._by_place.get(places[0])):
+            if is_last(one, self._by_place.get(places[0])):
                 return None
             return wanted._replace(low=places[0], oldest=None)
 
         found = await self._follow_up(transfer, first)
-        if found is not None and not _ends_transfer(found):
-            found = await self._follow_up(transfer, later)
+        if found is not None and not is_last(transfer, found):
+            found = await self._follow_up(transfer, later) or found
         return found if _ends_transfer(found) else None
 
     async def follow_ups(
@@ -322,6 +326,14 @@ class DecisionSet:
             await charge(found.size_bytes)
         return found
 
+    def _last_forced(self, index: int) -> Place:
+        """Return the place of the last forced operation up to block `index`, or the first place."""
+        if index not in self._forced:
+            end = Place(index + 1, 0)
+            places = self._reader.queries.listed(FORCED, after=end, limit=1, newest_first=True)
+            self._forced[index] = places[0] if places else Place(0, 0)
+        return self._forced[index]
+
     def _peers_of(self, decision: Decision) -> Sequence[Recorded]:
         return self._peers.get(decision.operation.id, ()) if self._left_bytes > 0 else ()
 
@@ -391,7 +403,7 @@ def _before_capture(recorded: Recorded) -> _FollowUps | None:
     return _FollowUps(terms.original, Place(0, 0), place_of(recorded))
 
 
-def _oldest(transfer: Recorded, index: int, count: int | None) -> _FollowUps | None:
+def _oldest(transfer: Recorded, index: int, count: int) -> _FollowUps | None:
     if (transfer_id := changeable_id(transfer.decision)) is None:
         return None
     return _FollowUps(transfer_id, place_of(transfer), Place(index + 1, 0), count)
