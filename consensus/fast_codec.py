@@ -19,7 +19,7 @@ from bitnexus.consensus.block import (
     RESERVED_KINDS,
     TRANSACTION_ID_BYTES,
 )
-from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER, MAX_PAYLOAD_DEPTH
+from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER, MAX_PAYLOAD_DEPTH, as_array
 
 _DEPTH: Final = 4
 """Maximum nesting depth of a plain payload. The decoder's type doubles with each level."""
@@ -27,8 +27,6 @@ assert _DEPTH <= MAX_PAYLOAD_DEPTH
 _MAX_CHARACTER_BYTES: Final = 4
 _LARGEST: Final = 1.7976931348623157e308
 _NUL_ESCAPE: Final = b"\\u0000"
-_ARRAY_32: Final = b"\xdd"
-_LENGTH_BYTES: Final = 4
 
 _Scalar = None | bool | int | Annotated[float, Meta(ge=-_LARGEST, le=_LARGEST)] | str
 
@@ -65,32 +63,21 @@ def are_plain(transactions: Sequence[bytes]) -> bool:
     """Return True if all transactions are valid and none has a reserved kind.
 
     A result of False does not prove that a transaction is invalid.
-    """
-    return plain_user_ids(transactions) is not None
-
-
-def plain_user_ids(transactions: Sequence[bytes]) -> list[str] | None:
-    """Return each transaction's user id, or None if the batch does not pass `are_plain`.
 
     Each decoded transaction must re-encode to its input bytes. This rejects non-canonical
     encodings, and inputs that only parse across the boundary between two transactions.
     """
     if max(map(len, transactions), default=0) > MAX_TRANSACTION_BYTES:
-        return None
-    head = _ARRAY_32 + len(transactions).to_bytes(_LENGTH_BYTES, "big")
-    joined = b"".join(transactions)
+        return False
     try:
-        decoded = _DECODER.decode(head + joined)
-        encoded = [ENCODER.encode(one) for one in decoded]
+        decoded = _DECODER.decode(as_array(transactions))
+        encoded = list(map(ENCODER.encode, decoded))
     except DECODE_ERRORS:
-        return None
-    if encoded != list(transactions):
-        return None
+        return False
     # Text that contains a literal "\u0000" also matches, and takes the slow path.
-    has_nul = _NUL_ESCAPE in _JSON_ENCODER.encode(decoded)
-    if has_nul or not RESERVED_KINDS.isdisjoint([one.kind for one in decoded]):
-        return None
-    return [one.user_id for one in decoded]
+    if encoded != list(transactions) or _NUL_ESCAPE in _JSON_ENCODER.encode(decoded):
+        return False
+    return RESERVED_KINDS.isdisjoint([record.kind for record in decoded])
 
 
 def encode_plain(fields: Iterable[tuple[bytes, str, str, object]]) -> list[bytes] | None:

@@ -19,7 +19,6 @@ from bitnexus.consensus.block import (
 from bitnexus.consensus.fast_codec import (
     are_plain,
     encode_plain,
-    plain_user_ids,
 )
 
 _IDS = st.uuids().map(lambda one: one.bytes)
@@ -97,11 +96,6 @@ def test_a_changed_transaction_is_plain_only_if_it_is_valid(raw, changes):
         at = place % len(raw)
         raw = raw[:at] + (b"" if byte is None else bytes([byte])) + raw[at + 1 :]
     assert is_valid(raw) or not are_plain([raw])
-
-
-def test_the_batch_check_names_the_users():
-    raws = [transaction(user_id=one) for one in ("alice", "böb")]
-    assert ["alice", "böb"] == plain_user_ids(raws)
 
 
 @pytest.mark.parametrize(
