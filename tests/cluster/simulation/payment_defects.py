@@ -26,7 +26,8 @@ def keeps_earlier_members(right):
     def decide_run(operations, *rest):
         outcomes, work_us = right(operations, *rest)
         failed = next(n for n, one in enumerate(outcomes) if one.verdict != "group_declined")
-        return [*right(operations[:failed], *rest)[0], *outcomes[failed:]], work_us
+        earlier = right(operations[:failed], *rest)[0] if failed else []
+        return [*earlier, *outcomes[failed:]], work_us
 
     return decide_run
 
