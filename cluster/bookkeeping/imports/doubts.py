@@ -31,8 +31,6 @@ _SHOWN: Final = 8
 _CENTS: Final = 100
 _DIRECTIONS: Final = 2
 _CARD: Final = re.compile(r"card|karte|kaart|carte|carta|tarjeta|kort|карт|卡|カー")
-_MIN_CHARGES: Final = 3
-"""An account often starts with one or two deposits."""
 DIRECTION: Final = Doubt(
     "Most amounts are positive, so the direction is unclear. Pass `--unsigned credit` if they are "
     "money in, or `--unsigned debit` if they are money out, as on a card statement.",
@@ -53,13 +51,13 @@ def find_doubts(layout: Layout) -> list[Doubt]:
 def may_show_debts(layout: Layout, periods: Sequence[Period]) -> bool:
     """Return whether the amounts and the balances could both be reversed, as on a card statement.
 
-    Such a file has many charges and few payments, and adds up with either sign.
+    Such a file has more charges than payments and refunds, and adds up with either sign.
     """
     if layout.options.unsigned or not layout.money.has_plain_signs:
         return False
     into = sum(value > 0 for value in layout.sample.values)
     out = sum(value < 0 for value in layout.sample.values)
-    return into >= _MIN_CHARGES and into > 2 * out and all(end >= 0 for _, end in periods)
+    return into > out and all(end >= 0 for _, end in periods)
 
 
 def _rows(layout: Layout) -> Iterator[Doubt]:

@@ -169,7 +169,7 @@ def _find_balance(sample: Sample, options: FileOptions, dates: dict[int, list[st
             if fee != at
         ]
         is_long = plain.steps > 1  # Two rows can add up by chance under an unusual convention.
-        if is_long and options.balance != NO_COLUMN:
+        if (is_long or options.unsigned == "debit") and options.balance != NO_COLUMN:
             debts = [arithmetic.debt(cells[at], mark) for cells in sample.rows]
             trials.append((Inference({}, at, is_reversed=True), debts, None))
         if is_long:
@@ -183,7 +183,16 @@ def _find_balance(sample: Sample, options: FileOptions, dates: dict[int, list[st
                 return _with_rows(inference, sample, values, check) if is_used else inference
         if is_long and 2 * plain.related >= plain.steps and _is_related(sample, at, plain):
             related.append(at)  # The balance check reports the row that does not add up.
-    return Inference({}, next(iter(related), None))
+    return Inference({}, next(iter(related), None), is_reversed=_is_single_debt(sample, options))
+
+
+def _is_single_debt(sample: Sample, options: FileOptions) -> bool:
+    """Return whether `--closing-balance` shows that the balance of the only row is a debt."""
+    at = sample.columns.roles.get("balance")
+    if at is None or len(sample.rows) > 1 or options.closing_balance is None:
+        return False
+    debt = arithmetic.debt(sample.rows[0][at], sample.money.mark)
+    return debt == Decimal(options.closing_balance) < 0
 
 
 def _run(sample: Sample, balances: Numbers, fee_at: int | None) -> BalanceCheck:

@@ -37,6 +37,7 @@ class Books:
     def load(self, content, options="", code=0, other="other", **more):
         if isinstance(content, list):
             content, options = "\n".join([HEADER, *content]), f"{options} --currency =EUR"
+            options += " --unsigned credit"
         self.file.write_text(content, encoding="utf-8")
         accounts = f"--account {self.prefix}bank --counter-account {self.prefix}{other}"
         if "Balance" in content or "Date," not in content:

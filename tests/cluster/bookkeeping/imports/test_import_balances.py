@@ -3,6 +3,7 @@
 import itertools
 import re
 from decimal import Decimal
+from itertools import accumulate
 
 import pytest
 
@@ -273,6 +274,19 @@ def test_first_import_asks_whether_positive_balances_are_debts(text, bank):
     assert "`--unsigned debit`" in bank.refuse(text, f"{opening} --closing-balance 61.10")
     bank.load(text, f"{opening} --unsigned debit --closing-balance -61.10")
     assert Decimal("-61.10") == bank.balance
+
+
+@pytest.mark.parametrize("amounts", [[45], [45, 12], [45, -20, 12], [45, -20, 12, -5, 7]])
+def test_short_card_statement_is_not_booked_in_reverse(amounts, bank):
+    debts = list(accumulate(amounts, initial=300))[1:]
+    lines = [
+        f"2026-03-02,{amount}.00,{debt}.00" for amount, debt in zip(amounts, debts, strict=True)
+    ]
+    text = "\n".join(["Date,Amount,Balance", *lines])
+    opening = f"--opening-from {bank.name}:other"
+    assert "`--unsigned debit`" in bank.refuse(text, opening)
+    bank.load(text, f"{opening} --unsigned debit --closing-balance -{debts[-1]}")
+    assert -debts[-1] == bank.balance
 
 
 def test_balance_of_the_account_settles_the_direction(bank):

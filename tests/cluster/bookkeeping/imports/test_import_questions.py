@@ -348,7 +348,7 @@ def test_fees_are_booked_to_the_fee_account(served, command, file):
     file.write_text(
         table("Amount,Fee,Balance", "100,3,97", "-10,0.50,86.50", "0,6.50,80", "1,1,80")
     )
-    options = f"{STATEMENT} --fee-account fees --open-accounts --currency =EUR"
+    options = f"{STATEMENT} --fee-account fees --open-accounts --currency =EUR --unsigned credit"
     assert "bank matches the file" in command(f"import {file} {options}").stdout
     command(f"import {file} {options}", ExitCode.ALREADY_THERE)
     with served.ledger() as ledger:
