@@ -66,6 +66,7 @@ class JournaledEnvironment(Environment):
     _journal: Journal | None = None
     """The records that continue the last commit."""
     _is_following = False
+    _has_opened = False
     _is_interrupted = False
     _small_appends = 0
 
@@ -87,6 +88,7 @@ class JournaledEnvironment(Environment):
         self._is_following = True
         self.read(lambda _txn: None)
         self._is_following = self.readonly
+        self._has_opened = True
         self.place = None  # this ends the appends, because a torn record may follow the last record
         return self._journal is not None
 
@@ -300,6 +302,8 @@ class JournaledEnvironment(Environment):
         if not self._is_following:
             return super()._begin_read(begin)
         while True:
+            overlay = self._overlay
+            self._overlay = None  # after an error, the next read starts from the first record
             rows: list[JournalRow] = []
             damage = None
             try:
@@ -309,8 +313,6 @@ class JournaledEnvironment(Environment):
                 damage = error
             except OSError as error:
                 raise StorageFailedError(self.path, error) from error
-            overlay = self._overlay
-            self._overlay = None  # after an error, the next read starts from the first record
             transaction = super()._begin_read(begin)
             if overlay is not None and transaction.id() == overlay.commit:
                 if damage is not None:
@@ -333,7 +335,12 @@ class JournaledEnvironment(Environment):
         marker = newest_write_marker(read)
         place = None if marker is None else marker.journal
         self._journal = None if place is None else self._open_journal(place)
-        self._next_rows = _read_committed
+        self._next_rows = self._read_committed
+
+    def _read_committed(self, journal: Journal) -> list[JournalRow]:
+        """Only an open searches for lost records, because that search reads all pages."""
+        journal.check_token()
+        return journal.read() if self._has_opened else journal.read_all()
 
     def _open_journal(self, place: JournalPlace) -> Journal:
         return Journal(self.path, place, partial(os.pread, self._file))
@@ -352,8 +359,3 @@ def marker_after(marker: WriteMarker, rows: Iterable[JournalRow]) -> WriteMarker
 
 def _written(rows: Mapping[bytes, bytes | None]) -> list[tuple[bytes, bytes]]:
     return [(key, value) for key, value in rows.items() if value is not None]
-
-
-def _read_committed(journal: Journal) -> list[JournalRow]:
-    journal.check_token()
-    return journal.read_all()

@@ -3,6 +3,7 @@
 import os
 import shutil
 from contextlib import closing, suppress
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -108,6 +109,20 @@ def test_a_large_save_commits_the_journal_with_it(store, path, author):
     commit = last_commit(path)
     append(store, *author.blocks(1, memo="m" * 50_000))
     assert last_commit(path) == commit + 1
+
+
+@pytest.mark.parametrize("count", [1, 200])
+def test_a_repeated_commit_rewrites_the_pages_of_its_first_attempt(store, path, author, count):
+    """A cut during the repetition then cannot destroy a commit whose meta page was lost."""
+    append_singly(store, author, 50)
+    metas = (path / "data.mdb").read_bytes()[:PAIR_BYTES]
+    append(store, *author.blocks(count, memo="m" * (40_000 // count)))
+    crash(store)
+    meta = PageFile(path).newest_meta()
+    overwrite(path, 0, metas)
+    with patch.object(JournaledEnvironment, "replay"):
+        crash(open_store(path))
+    assert PageFile(path).newest_meta() == meta
 
 
 def test_a_few_saves_create_no_journal(path, author):
@@ -242,8 +257,8 @@ def test_a_failed_sync_is_never_retried(store, path, author, monkeypatch):
         raise OSError("Input/output error")
 
     commit, (block,) = last_commit(path), author.blocks(1)
-    with monkeypatch.context() as patch:
-        patch.setattr(os, "fdatasync", fail)
+    with monkeypatch.context() as failing:
+        failing.setattr(os, "fdatasync", fail)
         with pytest.raises(StorageFailedError):
             append(store, block)
     with pytest.raises(StorageFailedError):
