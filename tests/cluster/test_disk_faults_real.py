@@ -110,7 +110,7 @@ async def test_a_damaged_last_page_is_rebuilt_at_the_start(members, fault):
         members[0].write(offset + 12, bytes([page[12] - 2]))
     else:
         offset, page = members[0].leaf(b"bodies", -1)
-        members[0].write(offset + page.index(key_of(RECORDS + 1)) + 4, b"\1")
+        members[0].write(offset + page.rindex(key_of(RECORDS + 1)) + 4, b"\1")
     await start(*members)
     assert members[0].has_logged("chain_rebuilt")
     await expect_equal_books(members)
