@@ -15,7 +15,7 @@ import { Money, isEqual, negate, signOf } from "./money.js";
 import { periodProblem } from "./period.js";
 import { refundedOf } from "./remainders.js";
 import { useScan } from "./scan.js";
-import { Names, kindText, transferAddress } from "./transfers.js";
+import { Forced, Names, kindText, transferAddress } from "./transfers.js";
 import { count } from "./format.js";
 
 const PAGE_ROWS = 25;
@@ -122,7 +122,7 @@ const EntryTable = ({ name, entries, access }) => html`
     <tbody>${entries.map((entry) => html`<tr key=${entry.version}>
       <td class="date"><${Day} date=${entry.date} /></td>
       <td class="what">${entry.transfer ? html`<a href=${transferAddress(entry.transfer)} dir="auto">${entry.memo || kindText(entry.kind)}</a>` : changeText(entry)}
-        ${entry.memo && entry.kind !== "transfer" && html` <span class="tag">${kindText(entry.kind)}</span>`}${entry.refund && html` <span class="tag refunded">${entry.refund}</span>`}<${Author} of=${entry.author} />
+        ${entry.memo && entry.kind !== "transfer" && html` <span class="tag">${kindText(entry.kind)}</span>`}${entry.refund && html` <span class="tag refunded">${entry.refund}</span>`}<${Forced} of=${entry} /><${Author} of=${entry.author} />
         ${entry.kind === "update" && html`<${Changes} account=${name} index=${entry.index} position=${entry.position} access=${access} />`}</td>
       <td class="party"><${Names} names=${entry.counterparties} /></td>
       <td class="reference"><bdi>${entry.reference}</bdi></td>

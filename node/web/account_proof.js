@@ -47,6 +47,7 @@ const SUMMARIES = {
   empty: "Not a payment: this transfer was accepted, but it moved no money",
 };
 const REVERSED = "The proof is valid: this reversal was posted. It returned the money of an earlier transfer";
+const FORCED = ". This operation was FORCED: it could override floors, ceilings, freezes and the state of a hold";
 const GROUPED = ". It is one operation of a group. The proof does not show the other operations";
 
 /** Verify a proof of any format, given as text or bytes. Resolves like checkProof, checkDecision or checkStatement. */
@@ -65,6 +66,7 @@ export async function checkFile(proof, clusterId, options) {
  * authentic decline, hold, void, expiry or withheld operation, `decision` is set but `ok` is false, unless `allow` lists
  * the outcome. For an invalid proof, only `ok` and `steps` are set. `decision.signed_by` lists the clients' keys whose
  * signatures were verified. `decision.author` is the token name that a node recorded, or null if the proof does not disclose it.
+ * `decision.forced` is true if the operation has `force`, and null if the operation is withheld.
  */
 export async function checkDecision(given, clusterId, { allow = [], policy } = {}) {
   return inSteps(async (step) => {
@@ -87,7 +89,7 @@ export async function checkDecision(given, clusterId, { allow = [], policy } = {
     const summary = decision.outcome === "posted" && decision.operation?.type === "reverse" ? REVERSED : SUMMARIES[decision.outcome];
     return {
       ok: [...FINAL_OUTCOMES, ...allow].includes(decision.outcome),
-      summary: summary + (decision.operation?.group ? GROUPED : ""),
+      summary: summary + (decision.forced ? FORCED : "") + (decision.operation?.group ? GROUPED : ""),
       warnings: decisionWarnings(decision.operation?.date, block.timestamp),
       decision,
       block: describeBlock(block, proof.decision.position),
@@ -445,6 +447,7 @@ async function checkSignatures(field, { signatures, content }, clusterId) {
 }
 
 const signedBy = ({ operation }) => operation?.signatures.map(({ key }) => toHex(key)) ?? [];
+const isForced = ({ operation }) => operation && operation.terms.options?.force === true;
 
 /** Return what the disclosed parts prove. A part can be removed from a proof, so its absence proves nothing. */
 function outcomeOf({ verdict, operation, state, itemized }) {
@@ -497,6 +500,7 @@ function describeDecision(read, author) {
     operation_json: toJson(operation),
     fields: shown && [...toFields(shown), ...postings],
     signed_by: signedBy(read),
+    forced: isForced(read),
     state: read.state && describeState(read.state),
     deadline_us: read.deadline?.toString() ?? null,
     discloses: read.state?.name ?? facts?.account ?? null,
@@ -513,6 +517,7 @@ const describeEntry = (entry) => ({
   operation: toPlain(operationOf(entry)),
   postings: entry.itemized,
   signed_by: signedBy(entry),
+  forced: isForced(entry),
   state: describeState(entry.state),
   index: Number(entry.index),
   position: Number(entry.position),

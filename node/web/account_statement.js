@@ -11,7 +11,7 @@ import { Money, SignNote, negate, signOf, sumOf } from "./money.js";
 import { StatementProof } from "./page_proofs.js";
 import { BlockField, PeriodForm, PinNote, blockProblem, periodProblem, recentPeriods } from "./period.js";
 import { MAX_PRINTED_ROWS, Sheet, withHead } from "./statement.js";
-import { Names, Status, kindText, transferAddress } from "./transfers.js";
+import { Forced, Names, Status, kindText, transferAddress } from "./transfers.js";
 import { fileName, number } from "./format.js";
 
 const PAGE_ROWS = 1000;
@@ -108,7 +108,7 @@ function Rows({ data, zone, unproved }) {
       <tbody>${total("Opening balance", data.opening_balance)}
         ${data.rows.map((row, place) => html`<tr>
           <td class="date">${data.by === "date" ? html`<${Day} date=${row.date} />` : html`<${Timestamp} at=${row.timestamp} zone=${zone} />`}</td>
-          <td class="what ${mark(place, "kind", "memo")}"><a href=${transferAddress(row.transfer)} dir="auto">${row.memo || kindText(row.kind)}</a> <${Marks} row=${row} /></td>
+          <td class="what ${mark(place, "kind", "memo")}"><a href=${transferAddress(row.transfer)} dir="auto">${row.memo || kindText(row.kind)}</a> <${Marks} row=${row} /><${Forced} of=${row} /></td>
           <td class="party ${mark(place, "counterparties")}"><${Names} names=${row.counterparties} /></td>
           <td class="reference ${mark(place, "reference")}"><bdi>${row.reference}</bdi></td>
           <td class="n amount"><${Change} row=${row} heldBefore=${data.rows[place - 1]?.held ?? data.opening_held} /></td>

@@ -6,11 +6,11 @@ import { bookingDate } from "./history.js";
 
 const RECORD_COLUMNS = ["time_utc", "kind", "amount", "currency", "details", "id", "block", "date"];
 const ACCOUNT_COLUMNS = [
-  "date", "recorded", "kind", "status", "counterparty", "memo", "reference", "amount", "balance", "held", "currency", "transfer",
+  "date", "recorded", "kind", "status", "counterparty", "memo", "reference", "amount", "balance", "held", "currency", "transfer", "forced",
 ];
 const TRANSFER_COLUMNS = [
   "date", "time_utc", "kind", "status", "account", "amount", "currency", "memo", "reference", "metadata", "transfer", "original", "unposted",
-  "author",
+  "author", "forced",
 ];
 const POSTING_KINDS = ["transfer", "capture", "reverse"];
 const TRIAL_BALANCE_COLUMNS = ["account", "currency", "opening", "money_in", "money_out", "balance", "from", "to", "block", "locked"];
@@ -24,7 +24,7 @@ export const recordsCsv = (rows, zone) => csvOf([RECORD_COLUMNS, ...rows.map((ro
 export function statementCsv(statement, { from, to }) {
   const basis = `by ${statement.by === "date" ? "booking date" : "recording time"}, time zone ${statement.time_zone}`;
   const title = asText(`${statement.account} in ${statement.currency}, from ${from || "the beginning"} to ${to || "the end"}, ${basis}, as of block ${statement.read_index}${statement.locked ? ", locked" : ""}`);
-  const balance = (end) => ["", "", `${end} balance`, "", "", title, "", "", statement[`${end}_balance`], statement[`${end}_held`], statement.currency, ""];
+  const balance = (end) => ["", "", `${end} balance`, "", "", title, "", "", statement[`${end}_balance`], statement[`${end}_held`], statement.currency, "", ""];
   return csvOf([ACCOUNT_COLUMNS, balance("opening"), ...statement.rows.map(accountCells), balance("closing")]);
 }
 
@@ -44,7 +44,7 @@ export const transfersCsv = (rows) => csvOf([TRANSFER_COLUMNS, ...rows.flatMap((
   const isPosted = POSTING_KINDS.includes(row.kind) && row.status !== "declined";
   return postings.map(({ account, amount, currency }) => [
     row.date, timeCell(row.timestamp), row.kind, row.status, asText(account), isPosted ? amount : "0", currency, ...details, isPosted ? "" : amount,
-    asText(row.author ?? ""),
+    asText(row.author ?? ""), forcedCell(row),
   ]);
 })]);
 
@@ -53,7 +53,7 @@ const csvOf = (lines) => `\ufeff${lines.map((cells) => `${cells.map(quoted).join
 
 function accountCells(row) {
   const texts = [row.kind, row.status, row.counterparties.join(", "), row.memo ?? "", row.reference ?? ""];
-  return [row.date, timeCell(row.recorded), ...texts.map(asText), row.amount, row.balance, row.held, row.currency, row.transfer];
+  return [row.date, timeCell(row.recorded), ...texts.map(asText), row.amount, row.balance, row.held, row.currency, row.transfer, forcedCell(row)];
 }
 
 function recordCells({ timestamp, kind, payload, id, index }) {
@@ -64,6 +64,7 @@ function recordCells({ timestamp, kind, payload, id, index }) {
   return [time, asText(kind), money.decimal.replace("+", ""), asText(currency ?? ""), detailsOf(rest), id, index];
 }
 
+const forcedCell = ({ forced }) => (forced ? "yes" : "");
 const timeCell = (time) => time.slice(0, "2026-12-20T14:30:00".length).replace("T", " ");
 
 function detailsOf(payload) {

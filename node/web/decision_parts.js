@@ -130,6 +130,7 @@ const optionsOf = (shape) => ({
 });
 const CONTROL_OPTIONS = { ceiling: orNull(asText), sets_metadata: asOneOf(true) };
 const PART_OPTIONS = { amount: asText, postings: nonEmpty(POSTINGS) };
+const FORCE = { force: asOneOf(true) };
 const OPERATION = asFields({
   id: asId,
   user: asText,
@@ -146,15 +147,16 @@ const OPERATION = asFields({
     transfer: [
       { ...BOOKING, postings: POSTINGS, hold_s: orNull(asInteger), if_version: asList(asFields({ account: asText, version: asInteger })) },
       optionsOf({
+        ...FORCE,
         draw: asFields({ sources: asList(asText), target: asText, currency: asText, at_least: orNull(asText), up_to: orNull(asText) }),
         if_available: nonEmpty(asList(asFields({ account: asText, min: orNull(asText), max: orNull(asText) }))),
       }),
     ],
-    capture: [{ ...FOLLOW_UP, amount: orNull(asText) }, optionsOf({ final: asOneOf(false), postings: nonEmpty(POSTINGS) })],
+    capture: [{ ...FOLLOW_UP, amount: orNull(asText) }, optionsOf({ ...FORCE, final: asOneOf(false), postings: nonEmpty(POSTINGS) })],
     void: [FOLLOW_UP, optionsOf(PART_OPTIONS)],
     expire: [FOLLOW_UP],
-    reverse: [FOLLOW_UP, optionsOf(PART_OPTIONS)],
-    increase: [FOLLOW_UP, optionsOf({ ...PART_OPTIONS, hold_s: asInteger })],
+    reverse: [FOLLOW_UP, optionsOf({ ...PART_OPTIONS, ...FORCE })],
+    increase: [FOLLOW_UP, optionsOf({ ...PART_OPTIONS, ...FORCE, hold_s: asInteger })],
     condition: [{ last: orNull(asId) }],
     record: [{}],
   }),

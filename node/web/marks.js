@@ -65,7 +65,8 @@ async function readMarks(transfer, mayCompare, read) {
   let reservations = [];
   if (isCapture) reservations = await readReservations(await read(transferPath(transfer.original)), transfer.id, read);
   if (isSignedHold) reservations = await readReservations(transfer, null, read);
-  const signers = reservations[0]?.signers ?? [];
+  // The signers of a hold have not approved a forced capture.
+  const signers = (isCapture && transfer.forced ? null : reservations[0]?.signers) ?? [];
   const holdKeys = signers.filter((key) => reservations.every((step) => step.signers.includes(key)));
   const payers = payersOf(transfer);
   const unlisted = (keys, steps) => (mayCompare && payers.length > 0 ? unlistedKeys(keys, payers, steps, read) : undefined);

@@ -52,8 +52,8 @@ export function TransferProof({ transfer, cluster }) {
       && operation.type === (kind === "hold" ? "transfer" : kind) && isSamePlace(block, transfer) && dateOf(operation, block.time) === transfer.date
       && [...texts, "original"].every((name) => (operation[name] ?? null) === transfer[name])
       && jsonOf(operation.metadata ?? null) === jsonOf(transfer.metadata) && isSameList(decision.signed_by, transfer.signers, Object.is)
-      && decision.author === (withAuthor ? transfer.author : null);
-    const compared = ["outcome", listed && "postings", isPartial && `posting to ${state?.account}`, ...texts, withAuthor && "author", "metadata, signers, dates and block"];
+      && decision.forced === Boolean(transfer.forced) && decision.author === (withAuthor ? transfer.author : null);
+    const compared = ["outcome", transfer.forced && "override", listed && "postings", isPartial && `posting to ${state?.account}`, ...texts, withAuthor && "author", "metadata, signers, dates and block"];
     const uncovered = [
       ...TEXTS.filter((name) => transfer[name] && !texts.includes(name)).map((name) => `the ${name} of the original transfer`),
       !listed && postings.length > 0 && (isPartial ? "the other postings" : "the postings"),
@@ -159,12 +159,13 @@ function provedRows(entries) {
   const operations = new Map(entries.map(({ id, operation }) => [id, operation]));
   // A follow-up inherits the texts of its original, which may be outside the period.
   const inherited = (operation, name) => (operation ? operation[name] ?? (operation.original ? inherited(operations.get(operation.original), name) : null) : undefined);
-  return entries.map(({ id, time, date, state: { account, version, amount, balance, held, currency }, operation, postings: itemized }) => {
+  return entries.map(({ id, time, date, state: { account, version, amount, balance, held, currency }, operation, forced, postings: itemized }) => {
     const postings = RELEASES.includes(operation?.type) ? [] : operation && (itemized ?? operation.postings);
     return {
       transfer: id, timestamp: time, version, amount, balance, held, currency,
       kind: operation?.type === "transfer" && "hold_s" in operation ? "hold" : operation?.type,
       date: date ?? undefined,
+      forced: forced ?? undefined,
       memo: inherited(operation, "memo"),
       reference: inherited(operation, "reference"),
       counterparties: postings ? [...new Set(postings.map((one) => one.account))].filter((name) => name !== account) : undefined,
@@ -172,7 +173,7 @@ function provedRows(entries) {
   });
 }
 
-const isSameRow = (proved, row) => Object.entries(proved).every(([name, value]) => value === undefined || jsonOf(value) === jsonOf(row[name]));
+const isSameRow = (proved, row) => Object.entries(proved).every(([name, value]) => value === undefined || jsonOf(value) === jsonOf(name === "forced" ? Boolean(row.forced) : row[name]));
 
 /** Return the fields that a row shows and its proof does not bind. */
 const unprovedIn = (row, proved) => ["kind", "memo", "reference", "counterparties"].filter((name) => proved[name] === undefined && row[name] !== null && row[name]?.length !== 0);

@@ -7,6 +7,9 @@ let signedIn = null;
 /** Return whether a token may move money and open accounts. */
 export const mayPay = (access) => access.may.includes("pay") || access.may.includes("transfer");
 
+/** Return whether a token may override floors, ceilings and freezes. */
+export const mayForce = (access) => mayPay(access) && access.may.includes("force");
+
 /** Return whether a token may remove a floor or set a negative floor, which creates money. */
 export const mayOmitFloor = ({ may }) => may.includes("manage") || (may.includes("transfer") && may.includes("administer"));
 

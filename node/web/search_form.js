@@ -28,7 +28,9 @@ export function SearchForm({ of: { title: formTitle, summary, exampleKey, fields
         ${(keys.length > 0 ? keys : [METADATA]).map((name) => html`
           <label>Metadata key<input type="text" name="key" placeholder=${exampleKey} defaultValue=${name.slice(METADATA.length)} /></label>
           <label>Metadata value<input type="text" name="value" defaultValue=${search[name]} /></label>`)}
-        ${fields.map(([name, title, attributes]) => html`<label>${title}<input name=${name} ...${attributes} defaultValue=${search[name]} /></label>`)}
+        ${fields.map(([name, title, attributes]) => (attributes.type === "checkbox"
+          ? html`<label class="tick"><input type="checkbox" name=${name} value="true" defaultChecked=${search[name] === "true"} /> ${title}</label>`
+          : html`<label>${title}<input name=${name} ...${attributes} defaultValue=${search[name]} /></label>`))}
         <p class="take-away"><button class="main">Search</button>
           ${isSearch && html`<button type="button" class="link" onClick=${() => onSearch({})}>Show all</button>`}</p>
       </form>
@@ -38,7 +40,7 @@ export function SearchForm({ of: { title: formTitle, summary, exampleKey, fields
 
 /** Convert the form's fields to filters. Throws InputError. */
 function readForm(form, fields) {
-  const search = Object.fromEntries(fields.map(([name]) => [name, form.get(name).trim()]));
+  const search = Object.fromEntries(fields.map(([name]) => [name, form.get(name)?.trim() ?? ""]));
   for (const [name, , , read = String] of fields) search[name] &&= read(search[name]);
   const values = form.getAll("value");
   form.getAll("key").forEach((key, place) => {

@@ -9,7 +9,7 @@ import { declineText } from "./declines.js";
 import { fetchFresh, transferPath } from "./history.js";
 import { negated, padded, refundedOf, totalsOf } from "./remainders.js";
 import { mayReadAll } from "./rights.js";
-import { Status, Totals, TransferAmount, TransferTable, kindText, transferAddress } from "./transfers.js";
+import { Forced, Status, Totals, TransferAmount, TransferTable, kindText, transferAddress } from "./transfers.js";
 import { count, number } from "./format.js";
 
 const STEPS = 100;
@@ -111,7 +111,7 @@ function Figures({ steps }) {
 
 const Step = ({ step, first, isCurrent }) => html`
   <li aria-current=${isCurrent ? "true" : null}>
-    <div><a href=${transferAddress(step.id)}>${kindText(step.kind)}</a>
+    <div><a href=${transferAddress(step.id)}>${kindText(step.kind)}</a><${Forced} of=${step} />
       ${(step.reason || refundedOf(step).length > 0) && html` <${Status} transfer=${step} />`}
       <small><${Day} date=${step.date} />${step.author && ` · by ${step.author}`}${step.memo && (step === first || step.memo !== first.memo) && html` · <bdi>${step.memo}</bdi>`}${step.reason && ` · ${declineText(step)}`}</small></div>
     <div class="amount ${step.reason ? "declined" : ""}"><${TransferAmount} transfer=${step} isBrief />

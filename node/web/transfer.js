@@ -13,8 +13,8 @@ import { Money, negate, netPostings, signOf } from "./money.js";
 import { TransferProof } from "./page_proofs.js";
 import { padded, refundedOf, totalsOf } from "./remainders.js";
 import { Story, useStory } from "./story.js";
-import { transferActions } from "./transfer_actions.js";
-import { Status, Totals, amountsOf, kindText, transferAddress } from "./transfers.js";
+import { overridesOf, transferActions } from "./transfer_actions.js";
+import { Forced, Status, Totals, amountsOf, kindText, transferAddress } from "./transfers.js";
 import { zonedMoment } from "./format.js";
 
 const ENDINGS = new Map([
@@ -45,10 +45,11 @@ function Transfer({ transfer, cluster, access, reload }) {
   };
   return html`
     <div class="heading"><div class="headline"><${Title} kind=${amounts.length > 0 && kind}>
-      ${amounts.length ? html`<${Totals} of=${amounts} />` : kind}<//><${Status} transfer=${transfer} /></div>
+      ${amounts.length ? html`<${Totals} of=${amounts} />` : kind}<//><${Status} transfer=${transfer} /><${Forced} of=${transfer} /></div>
       <div class="take-away"><${Actions} actions=${actions} access=${access} reload=${reloadAll} /></div></div>
     <${Freshness} data=${{ ...transfer, read_index: cluster?.applied_index }} />
     <${Outcome} transfer=${transfer} />
+    ${transfer.forced && !transfer.reason && html`<${Note} tone="warn">This operation was forced. It ignored ${overridesOf(transfer.kind)}.<//>`}
     <${MarkNotes} marks=${marks} transfer=${transfer} />
     ${transfer.postings.length > 0 && html`<section aria-label="Postings" class="panel"><${Postings} postings=${netPostings(transfer.postings)} /></section>`}
     <${Story} story=${story} transfer=${transfer} access=${access} />

@@ -3,11 +3,11 @@
 import { html } from "./html.js";
 import { basisOf } from "./actions.js";
 import { InputError, readAmount } from "./amount_input.js";
-import { AccountLink, Facts } from "./components.js";
+import { AccountLink, Facts, Note } from "./components.js";
 import { transferPath } from "./history.js";
-import { Money, negate, showAmount, signOf, sumOf } from "./money.js";
-import { decimalsIn, negated, partOf, partiesOf, shareAmong, sideOf, totalsOf } from "./remainders.js";
-import { isInScope, mayPay } from "./rights.js";
+import { Money, negate, netPostings, showAmount, signOf, sumOf } from "./money.js";
+import { decimalsIn, negated, padded, partOf, partiesOf, shareAmong, sideOf, totalsOf } from "./remainders.js";
+import { isInScope, mayForce, mayPay } from "./rights.js";
 import { Totals } from "./transfers.js";
 import { day, zonedMoment } from "./format.js";
 
@@ -20,17 +20,30 @@ const restText = (rest, isExact) => (rest.length > 0
   ? html`<${Totals} of=${rest} /> stays on hold.`
   : `The hold ends${isExact ? ", unless it is increased before you confirm. An increase stays on hold" : ""}.`);
 const memoField = ({ field }) => field("memo", "Memo (optional)");
+const restField = ({ choice }) => choice("rest", "The rest", [["release", "Release it and end the hold"], ["keep", "Keep it on hold"]]);
+const forceNote = (kind) => html`<${Note} tone="warn">This ignores ${overridesOf(kind)}, and is recorded as forced. Use it only for money that has already moved.<//>`;
+
+/** Return what a forced operation of a kind ignores. */
+export const overridesOf = (kind) => (kind === "capture" ? "floors, ceilings, freezes, and the state and the amount of the hold" : "floors, ceilings and freezes");
 
 /** Return the actions that a token may take on a transfer in its current state. */
 export function transferActions(transfer, access, cluster) {
-  if (!mayPay(access) || !transfer.remaining) return [];
+  if (!mayPay(access) || !transfer.remaining || transfer.reason) return [];
   const covers = (sign) => partiesOf(transfer, sign).every((name) => isInScope(access, name));
   const mayEnd = covers(1) && transfer.remaining.length > 0;
   const isExact = cluster?.chain_format >= 3;
-  const basis = basisOf(transfer.kind === "hold" ? "hold" : "payment", transferPath(transfer.id), transfer, ["status", "remaining", "expires_at"]);
-  if (transfer.kind !== "hold") return mayEnd ? [{ ...refund(transfer, isExact), basis }] : [];
-  if (transfer.status !== "held") return [];
-  return [mayEnd && capture(transfer, isExact), covers(-1) && increase(transfer), mayEnd && release(transfer, isExact)].filter(Boolean).map((action) => ({ ...action, basis }));
+  const basis = basisOf(transfer.kind === "hold" ? "hold" : "payment", transferPath(transfer.id), transfer, ["status", "remaining", "expires_at", "ended_by"]);
+  const isForceOffered = mayForce(access) && cluster?.chain_format >= 5;
+  const isOpen = transfer.status === "held";
+  const actions = transfer.kind === "hold"
+    ? [
+      isOpen && mayEnd && capture(transfer, isExact),
+      isOpen && covers(-1) && increase(transfer),
+      isOpen && mayEnd && release(transfer, isExact),
+      isForceOffered && covers(-1) && covers(1) && forcedCapture(transfer),
+    ]
+    : [mayEnd && refund(transfer, isExact), mayEnd && isForceOffered && forcedRefund(transfer)];
+  return actions.filter(Boolean).map((action) => ({ ...action, basis }));
 }
 
 /** The action that previews the request of the form for a new transfer. */
@@ -74,7 +87,7 @@ const capture = (hold, isExact) => ({
   isMain: true,
   initial: { ...initialPart(hold), rest: "release" },
   fields: (form) => html`${amountField(hold, form, "is on hold")}
-    ${isDivisible(hold) && form.choice("rest", "The rest", [["release", "Release it and end the hold"], ["keep", "Keep it on hold"]])}${memoField(form)}`,
+    ${isDivisible(hold) && restField(form)}${memoField(form)}`,
   plan(values) {
     // Even a capture of the whole amount can leave a rest, because another client can increase the hold.
     const keepsRest = values.rest === "keep";
@@ -84,10 +97,73 @@ const capture = (hold, isExact) => ({
       summary: `Capture ${totalText(part)}`,
       signers: signersOfPart(hold, rest),
       effect: ({ postings }) => html`<${Changes} postings=${postings} />
-        <p>${keepsRest ? restText(rest, true) : html`The hold ends${rest.length > 0 && html`, and <${Totals} of=${rest} /> is released`}.`}</p>`,
+        <p>${captureText(rest, keepsRest)}</p>`,
     };
   },
 });
+
+function forcedRefund(payment) {
+  const { initial, fields, plan } = refund(payment, true);
+  return {
+    label: "Forced refund",
+    initial,
+    fields: (form) => html`${forceNote("reverse")}${fields(form)}`,
+    plan(values) {
+      const { operation, summary, ...preview } = plan(values);
+      return { ...preview, operation: { reverse: { ...operation.reverse, force: true } }, summary: `${summary} by force` };
+    },
+  };
+}
+
+/** A capture of any amount, even after the hold has ended. A hold in several currencies is captured as a whole. */
+function forcedCapture(hold) {
+  const isReserved = hold.remaining.length > 0;
+  const model = netPostings(isReserved ? hold.remaining : hold.postings).filter(({ amount }) => signOf(amount) !== 0);
+  const takesAmount = totalsOf(model).length <= 1;
+  const currency = hold.requested?.currency ?? (model[0] ?? hold.postings[0]).currency;
+  const reserved = totalsOf(hold.remaining)[0]?.amount ?? "0";
+  const payers = partiesOf(hold, -1);
+  const termsOf = (amount) => {
+    if (takesAmount && partiesOf(hold, 1).length <= 1) return { amount };
+    const part = takesAmount ? scaledPart(model, amount, payers.at(-1)) : model;
+    return { postings: part.map((posting) => ({ account: posting.account, amount: posting.amount, currency: posting.currency })) };
+  };
+  return {
+    label: "Forced capture",
+    initial: { amount: isReserved ? reserved : "", rest: "release", memo: "" },
+    fields: (form) => html`${forceNote("capture")}
+      <div>${takesAmount && form.field("amount", `Amount in ${currency}`, { inputmode: "decimal" })}
+        <small class="soft">${isReserved ? html`<${Totals} of=${totalsOf(hold.remaining)} />` : "Nothing"} is on hold.
+          ${sideOf(model, 1).length > 1 && takesAmount && " The payees share the amount in proportion."}</small></div>
+      ${isReserved && takesAmount && restField(form)}${memoField(form)}`,
+    plan(values) {
+      const amount = takesAmount ? readPositive(values.amount, model.length > 0 ? decimalsIn(model) : undefined) : reserved;
+      const left = sumOf([reserved, negate(amount)]);
+      const rest = signOf(left) > 0 ? [{ amount: left, currency }] : [];
+      const isAbove = !isReserved || signOf(left) < 0;
+      const keepsRest = values.rest === "keep";
+      const total = takesAmount ? [padded(amount, currency)] : model;
+      const excess = isReserved ? [{ amount: negate(left), currency }] : totalsOf(total);
+      return {
+        operation: { capture: { original: hold.id, ...termsOf(amount), final: !keepsRest, force: true, memo: memoOf(values) } },
+        summary: `Capture ${totalText(total)} by force`,
+        signers: isAbove ? payers : signersOfPart(hold, rest),
+        effect: ({ postings }) => html`<${Changes} postings=${postings} />
+          <p>${isAbove ? html`<${Totals} of=${excess} /> is debited without a reservation.` : captureText(rest, keepsRest)}</p>`,
+      };
+    },
+  };
+}
+
+/** Return postings that are worth `amount`, in the proportions of `model`. `lastPayer` gives what exceeds the model. */
+function scaledPart(model, amount, lastPayer) {
+  const [{ amount: total, currency }] = totalsOf(model);
+  const excess = sumOf([amount, negate(total)]);
+  if (signOf(excess) < 0) return partOf(model, amount, true);
+  return netPostings([...model, { account: lastPayer, amount: negate(excess), currency }, ...shareAmong(sideOf(model, 1), excess)]);
+}
+
+const captureText = (rest, keepsRest) => (keepsRest ? restText(rest, true) : html`The hold ends${rest.length > 0 && html`, and <${Totals} of=${rest} /> is released`}.`);
 
 const release = (hold, isExact) => ({
   label: "Release",

@@ -24,6 +24,7 @@ const FIELDS = [
   ["from", "First day", { type: "date", max: "9999-12-31" }],
   ["to", "Last day", { type: "date", max: "9999-12-31" }],
   ["currency", "Currency", { type: "text" }, (text) => text.toUpperCase()],
+  ["forced", "Only forced operations", { type: "checkbox" }],
 ];
 export const TRANSFER_SEARCH = { title: "Search transfers", summary: "Search by metadata, amount, date or memo", exampleKey: "invoice", fields: FIELDS };
 

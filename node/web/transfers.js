@@ -27,7 +27,7 @@ export const TransferTable = ({ rows, otherRow }) => html`
     <tbody>${rows.map((row) => (row.postings ? html`<tr key=${row.id}>
       <td class="date"><${Day} date=${row.date} /><${RecordedAt} transfer=${row} /></td>
       <td class="what"><a href=${transferAddress(row.id)} dir="auto">${row.memo || kindText(row.kind)}</a>
-        ${row.memo && row.kind !== "transfer" && (row.original || row.status !== "held") && html` <span class="tag">${kindText(row.kind)}</span>`}
+        ${row.memo && row.kind !== "transfer" && (row.original || row.status !== "held") && html` <span class="tag">${kindText(row.kind)}</span>`}<${Forced} of=${row} />
         <small><bdi>${row.reference}</bdi></small></td>
       <td class="party"><${Names} names=${accountsOf(row, -1)} /></td>
       <td class="party to"><${Names} names=${accountsOf(row, 1)} /></td>
@@ -48,6 +48,9 @@ export function Status({ transfer, status = transfer.status }) {
   if (status === "held" && transfer?.kind === "increase") return html`<span class="tag">Accepted</span>`;
   return html`<span class="tag ${status === "reversed" ? "refunded" : status}">${STATUSES.get(status) ?? label(status)}</span>`;
 }
+
+/** The tag of a transfer or an entry whose operation has `force`. */
+export const Forced = ({ of: { forced } }) => forced && html` <span class="tag forced">Forced</span>`;
 
 /** What remains of a payment or an open hold, if follow-ups have changed it. */
 function Remainder({ transfer: { postings, remaining = [] } }) {

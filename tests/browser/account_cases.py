@@ -141,13 +141,14 @@ def sealed_cases():
 
 
 def format_3_changes(transfer, state):
-    """Return terms and results with valid, misplaced and non-canonical fields of format 3."""
+    """Return terms and results with valid, misplaced and non-canonical fields of options."""
     postings, bad = transfer[4], [["ada", "1e3", "EUR"]]
     values = {
         "amount": ["1", None],
         "ceiling": [None],
         "draw": [[["ada"], "shop", "EUR", None, None], [["ada"], "shop"]],
         "final": [False, True],
+        "force": [True, False, 1],
         "frozen": ["all", "some"],
         "group": [[0, 1, bytes(32)], [0, 1, b"short"]],
         "hold_s": [0],
@@ -163,6 +164,7 @@ def format_3_changes(transfer, state):
     starts = [transfer, ["capture", *follow_up, None], ["increase", *follow_up]]
     starts += [["update", False, None, None, None]]
     terms = [[*start, one] for start in starts for one in maps]
+    terms += [[action, *follow_up, {"force": True}] for action in ("reverse", "void", "expire")]
     others = [["lock_period", None], ["expire", *follow_up], ["open", "EUR", 2, None]]
     terms += [[*start, {"valid_until_us": 0}] for start in others]
     controls = [{}, None, {"ceiling": "5"}, {"ceiling": 5}, {"ceiling": "1" + "0" * 38}]
@@ -185,7 +187,7 @@ def python_verdict(text, cluster_id=BANK.cluster_id):
 def javascript_verdict(result):
     if "decision" in result:
         names = ("outcome", "reason", "facts", "signed_by", "state", "discloses", *AMOUNTS)
-        names += ("author", "withheld_results")
+        names += ("author", "withheld_results", "forced")
         shown = {name: result["decision"][name] for name in names}
         operation = json.loads(result["decision"]["operation_json"])
         return shown | {"ok": result["ok"], "operation": operation, "warnings": result["warnings"]}
@@ -216,6 +218,7 @@ def _decision(text):
         "ok": ok,
         "discloses": proved.discloses,
         "author": proved.author,
+        "forced": proved.forced,
         "withheld_results": proved.withheld_results,
         "warnings": proved.warnings,
         **{name: json.loads(encode_exact(getattr(proved, name))) for name in AMOUNTS},

@@ -31,6 +31,8 @@ TOKENS = {
     "pay-administer": (frozenset({Right.PAY, Right.ADMINISTER}), ()),
     "manage-administer": (frozenset({Right.MANAGE, Right.ADMINISTER}), ()),
     "transfer-administer": (frozenset({Right.TRANSFER, Right.ADMINISTER}), ()),
+    "read-pay-force": (frozenset({Right.READ, Right.PAY, Right.FORCE}), ()),
+    "shop-read-pay-force": (frozenset({Right.READ, Right.PAY, Right.FORCE}), ["shop-*"]),
     "ada-pay": (frozenset({Right.PAY}), ["ada-*"]),
     "ada-read-pay": (frozenset({Right.READ, Right.PAY}), ["ada-*"]),
     "ada-manage": (frozenset({Right.MANAGE}), ["ada-*"]),
