@@ -81,6 +81,8 @@ def _query_schema(operation: Json) -> Json:
     properties = {}
     for one in parameters:
         schema = _KEYED_FILTER if one["schema"]["type"] == "object" else one["schema"]
+        if schema.get("enum") == ["true", "false"]:
+            schema = {"type": "boolean"}
         properties[one["name"]] = schema | {"description": one["description"]}
     return {
         "properties": properties,

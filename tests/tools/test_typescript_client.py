@@ -118,7 +118,7 @@ async def test_client_with_a_real_cluster(built, tmp_path):
     authority = Authority.create("test")
     (tmp_path / "tls.pem").write_text(authority.certify("node1", "127.0.0.1"))
     files = {"access_file": Path("access.toml"), "tls_certificate": Path("tls.pem")}
-    async with served_books(tmp_path) as books:
+    async with served_books(tmp_path, initial_chain_format=5) as books:
         credentials = Credentials(NodeConfig(data_dir=tmp_path, name="node1", http_port=0, **files))
         secure = HttpServer(books.node, "127.0.0.1", 0, credentials=credentials)
         await secure.start()

@@ -27,11 +27,12 @@ class Nodes:
         access, paying = base / "access.toml", frozenset({Right.READ, Right.PAY, Right.RECORD})
         self.token = add_client(access, "shop", paying, ["shop:*"])
         self.narrow_token = add_client(access, "narrow", paying, ["shop:a*"])
-        operator = add_client(access, "operator", paying | {Right.MANAGE}, all_accounts=True)
+        managing = paying | {Right.MANAGE, Right.FORCE}
+        operator = add_client(access, "operator", managing, all_accounts=True)
         self.operator_token = operator
         directory = open_directory(base / "data", Shape(nodes=3, http_port=FREE_PORT))
         settings = {"access_file": str(access), "tls_certificate": str(self.key_pair)}
-        directory.write_node_files(settings | {"initial_chain_format": 3}, postgres_dsn=None)
+        directory.write_node_files(settings | {"initial_chain_format": 5}, postgres_dsn=None)
         directory.close()
         self.ports = [split_address(member.http)[1] for member in directory.members]
         self.numbers = count()

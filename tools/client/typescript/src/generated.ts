@@ -108,7 +108,7 @@ export interface ActivityQuery {
   /** Only transfers whose memo contains this text, ignoring case */
   memo?: string;
   /** Only transfers and follow-ups whose request had `force`, or only the others */
-  forced?: "true" | "false";
+  forced?: boolean;
   /** The maximum number of items */
   limit?: number;
   /** The `next` cursor of the previous page */
@@ -987,7 +987,7 @@ export interface TruncatedWebhook {
 export const RULES = {
   AccountQuery: {"at?": "string", "at_index?": "integer", "by?": "string", "consistency?": "string", "min_index?": "integer"},
   AccountsQuery: {"prefix?": "string", "match?": "string", "contains?": "string", "min_balance?": "string", "max_balance?": "string", "metadata?": "scalar{}", "at_index?": "integer", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
-  ActivityQuery: {"outcome?": "string", "account?": "string", "under?": "string", "metadata?": "scalar{}", "min_amount?": "string", "max_amount?": "string", "currency?": "string", "from?": "string", "to?": "string", "memo?": "string", "forced?": "string", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
+  ActivityQuery: {"outcome?": "string", "account?": "string", "under?": "string", "metadata?": "scalar{}", "min_amount?": "string", "max_amount?": "string", "currency?": "string", "from?": "string", "to?": "string", "memo?": "string", "forced?": "boolean", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
   AvailableBounds: {"min?": "string", "max?": "string"},
   EntriesQuery: {"from?": "string", "to?": "string", "by?": "string", "order?": "string", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
   EventsQuery: {"from?": "integer", "previous_hash?": "string", "user_prefix?": "string", "kind?": "string"},

@@ -73,8 +73,8 @@ export class Ledger {
   }
 
   /** Refunds all or part of the transfer or capture `original`. */
-  async reverse(request: api.NamedPart, options?: CallOptions): Promise<api.Transfer> {
-    return this.#followUp("reverse", "NamedPart", request, options);
+  async reverse(request: api.NamedReversal, options?: CallOptions): Promise<api.Transfer> {
+    return this.#followUp("reverse", "NamedReversal", request, options);
   }
 
   /** Records up to 100 operations, all or none. Throws the DeclinedError of the member that caused a decline. */

@@ -117,6 +117,8 @@ interface ProvedRequest {
   /** Null if the proof withholds the operation. */
   operation: ProvedOperation | null;
   signed_by: string[];
+  /** True if the operation has `force`, so that it could override floors, ceilings and freezes. Null if it is withheld. */
+  forced: boolean | null;
   index: number;
   position: number;
   /** The recording time. */

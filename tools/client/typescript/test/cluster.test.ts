@@ -55,6 +55,30 @@ test("a hold is increased, captured, voided and refunded", async () => {
   assert.equal((await ledger.updateAccount({ account: ada, frozen: "all" })).frozen, "all");
 });
 
+test("every kind of payment can be forced, and a search finds the overrides", async () => {
+  const [ada, shop] = await open("force");
+  await ledger.updateAccount({ account: ada, frozen: "all" });
+  const forcer = new client.Ledger({ urls, token: setup.tokens["read-pay-force"] });
+  const large = { ...pay(ada, shop, "150.00"), force: true };
+  await assert.rejects(new client.Ledger({ urls, token: setup.tokens.teller }).transfer(large), client.AccessError);
+  const [preview] = await forcer.batch([{ transfer: large }], { dry_run: true });
+  assert.equal(preview.forced, true);
+  const paid = await forcer.transfer({ id: "forced", ...large });
+  await assert.rejects(forcer.transfer({ id: "forced", ...pay(ada, shop, "150.00") }), client.ConflictError);
+  const hold = await forcer.transfer({ ...large, hold_s: 600 });
+  const increase = await forcer.increase({ original: hold.id, amount: "1.00", force: true });
+  assert.equal((await forcer.void({ original: hold.id })).forced, undefined);
+  const capture = await forcer.capture({ original: hold.id, amount: "200.00", force: true });
+  const refund = await forcer.reverse({ original: paid.id, force: true });
+  const [member] = await forcer.atomic([{ reverse: { original: capture.id, amount: "20.00", force: true } }]);
+  const [item] = await forcer.batch([{ capture: { original: hold.id, amount: "5.00", force: true } }]);
+  const forced = [paid, hold, increase, capture, refund, member, item];
+  assert.ok(forced.every((result) => result.forced));
+  assert.deepEqual((await all(ledger.activity({ under: ada, forced: true }))).map(({ id }) => id), forced.map(({ id }) => id).reverse());
+  assert.equal((await ledger.account(ada)).balance, "-85.00");
+  await assert.rejects(forcer.void({ original: hold.id, force: true } as never), client.InvalidContentError);
+});
+
 test("activity is filtered by metadata, amount and memo", async () => {
   const [ada, shop] = await open("search");
   const first = await ledger.transfer({ ...pay(ada, shop, "49.90"), memo: "Blue Mug", metadata: { "a&b": "c+d é", invoice: 1042 } });

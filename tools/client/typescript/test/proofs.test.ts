@@ -43,6 +43,16 @@ test("a proof discloses no account unless the request names it", async () => {
   }
 });
 
+test("a proof shows whether its operation was forced", async () => {
+  await ledger.atomic([{ open: { account: "card", currency } }, { open: { account: "network", currency } }]);
+  const forcer = new Ledger({ urls: [url], token: tokens["read-pay-force"] });
+  await forcer.transfer({ id: "offline", from: "card", to: "network", amount: "3", currency, force: true });
+  const { document } = await ledger.decisionProof("offline");
+  assert.equal((await verifyPayment(document, { cluster_id, account: "network", amount: "3", currency })).forced, true);
+  assert.equal((await ledger.decisionProof("sale")).forced, false);
+  assert.deepEqual((await ledger.statementProof("card")).entries.map(({ forced }) => forced), [false, true]);
+});
+
 test("a proof has no balance that a node added, and no entry outside its period", async (t) => {
   assert.equal((await (await proxied(t, { account: ada })).decisionProof("sale")).discloses, null);
   const april = await ledger.statementProof(ada, { by: "date", from: "2020-04-01", to: "2020-04-30" });

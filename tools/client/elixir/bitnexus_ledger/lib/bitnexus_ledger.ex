@@ -9,6 +9,9 @@ defmodule BitNexusLedger do
 
   Requests and results have the fields of the HTTP API. The last argument of each function
   overrides the application's configuration.
+
+  A transfer, an increase, a capture and a reversal take `force: true`, which ignores floors,
+  ceilings and freezes, and needs the right `force`. Their results then have `"forced" => true`.
   """
 
   alias BitNexusLedger.{Call, Error, Events, Request, Webhook}

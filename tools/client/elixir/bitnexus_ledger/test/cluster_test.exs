@@ -82,6 +82,27 @@ defmodule BitNexusLedger.ClusterTest do
     assert payload == %{"items" => [%{"name" => "tea"}]}
   end
 
+  test "every kind of payment can be forced", %{user: user} do
+    debit = [from: user, to: :bank, amount: "5.00", currency: :EUR, force: true]
+    assert {:ok, %{"forced" => true, "id" => paid}} = BitNexusLedger.transfer(debit)
+    assert {:ok, %{"forced" => true, "id" => hold}} = BitNexusLedger.transfer([hold_s: 600] ++ debit)
+    part = [amount: "20.00", force: true]
+    assert {:ok, %{"forced" => true}} = BitNexusLedger.write(["transfers", hold, "increase"], part)
+    assert {:ok, void} = BitNexusLedger.void(hold, [])
+    refute is_map_key(void, "forced")
+    assert {:ok, %{"forced" => true}} = BitNexusLedger.capture(hold, part)
+    assert {:ok, %{"forced" => true}} = BitNexusLedger.reverse(paid, force: true)
+
+    for options <- [[dry_run: true], [atomic: true], []] do
+      assert {:ok, %{"results" => [%{"forced" => true}]}} =
+               BitNexusLedger.write(["operations"], [operations: [%{transfer: debit}]] ++ options)
+    end
+
+    assert {:ok, %{"balance" => "-30.00"}} = BitNexusLedger.account(user)
+    assert {:ok, %{"transfers" => found}} = BitNexusLedger.activity(under: user, forced: true)
+    assert length(found) == 7
+  end
+
   test "every route that reads is reachable", %{setup: setup, user: user, deposit: deposit} do
     group = [atomic: true, operations: [%{transfer: deposit}, %{transfer: deposit}]]
     {:ok, %{"results" => [%{"id" => transfer}, _]}} = BitNexusLedger.write(["operations"], group)
