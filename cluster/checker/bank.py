@@ -19,6 +19,7 @@ from bitnexus.cluster.checker.bank_decoding import ACCEPTED, Recorded, Status, g
 from bitnexus.cluster.checker.bank_invariants import BankRule, Invariants
 from bitnexus.cluster.checker.bank_model import (
     AUTHORS_FORMAT,
+    FORCE_FORMAT,
     PAYMENTS_FORMAT,
     Account,
     Bank,
@@ -176,6 +177,9 @@ class Replay:
         if decision.is_new:
             is_switched = self.bank.chain_format >= PAYMENTS_FORMAT
             self._check(BankRule.MODEL, f"{where} precedes the switch to format 3", is_switched)
+        if request.is_forced:
+            is_switched = self.bank.chain_format >= FORCE_FORMAT
+            self._check(BankRule.MODEL, f"{where} precedes the switch to format 5", is_switched)
         if decision.author is not None:
             detail = f"{where} has the author {decision.author}"
             is_switched = self.bank.chain_format >= AUTHORS_FORMAT

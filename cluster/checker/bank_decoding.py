@@ -147,6 +147,7 @@ def _option_fields(options: dict[str, Any]) -> dict[str, Any]:
         "sets_frozen": "frozen" in options,
         "draw": draw and Draw(draw[0], draw[1], draw[2], _number(draw[3]), _number(draw[4])),
         "is_final": options.get("final", True),
+        "is_forced": options.get("force", False),
         "hold_s": options.get("hold_s"),
         "if_available": tuple(
             (name, _number(least), _number(most))

@@ -15,7 +15,12 @@ from bitnexus.cluster.checker.bank_model import ZERO, Account, Id, Request
 
 @unique
 class BankRule(StrEnum):
-    """The rules for accounts. The values identify them in JSON output."""
+    """The rules for accounts. The values identify them in JSON output.
+
+    `FLOOR`, `CEILING` and `FREEZE` apply to every operation without `force`, even on an account
+    that a forced operation has taken past its limit. A forced capture may exceed its hold, but it
+    must not reserve money, or release more than the hold reserved.
+    """
 
     MODEL = "decisions match the reference model"
     SUMS = "balances sum to zero in each currency"
@@ -51,7 +56,8 @@ class Invariants:
         for name, new in decision.accounts.items():
             old = self._accounts.get(name) or Account(new.currency, new.decimals, None, None)
             sums[new.currency] += new.balance - old.balance
-            self._check_limits(f"{where} leaves {name} with", old, new)
+            if not request.is_forced:
+                self._check_limits(f"{where} leaves {name} with", old, new)
             self._check_remainder(where, request, name, old, new)
         self._accounts.update(decision.accounts)
         self._check(BankRule.SUMS, f"{where} creates {dict(sums)}", not any(sums.values()))
@@ -82,7 +88,8 @@ class Invariants:
             self._held[subject] += held
         if request.action in {"capture", "void", "expire"}:
             detail = f"{where} takes more from {name} than its hold reserved"
-            is_covered = self._held[subject] >= 0 and min(posted, ZERO) >= held
+            from_hold = ZERO if request.is_forced else min(posted, ZERO)
+            is_covered = self._held[subject] >= 0 and from_hold >= held
             self._check(BankRule.CAPTURE, detail, is_covered)
         if request.action == "reverse":
             paid = self._paid[subject]

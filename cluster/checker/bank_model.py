@@ -5,6 +5,7 @@ request can break several rules at once, and the specification does not rank the
 therefore returns every reason that applies, and a node may report any one of them.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
@@ -16,6 +17,7 @@ UNITS_LIMIT: Final = 10**38
 PAIR: Final = 2
 PAYMENTS_FORMAT: Final = 3
 AUTHORS_FORMAT: Final = 4
+FORCE_FORMAT: Final = 5
 MAX_STATES: Final = 1_000
 SECOND_US: Final = 1_000_000
 
@@ -72,6 +74,8 @@ class Request:
     frozen: str | None = None
     sets_frozen: bool = False
     sets_metadata: bool = False
+    is_forced: bool = False
+    """True if the request ignores floors, ceilings and freezes, and a capture its hold's state."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -276,32 +280,35 @@ class Bank:
         self._check_postings([(name, ZERO, draw.currency) for name in names], effect)
         if not all(name in self.accounts for name in names):
             return {}
-        *sources, target = listed = [self.accounts[name] for name in names]
-        coarsest = min(listed, key=lambda account: account.decimals)
+        *sources, target = [self.accounts[name] for name in names]
+        coarsest = self._coarsest(names)
         unit = Fraction(1, 10**coarsest.decimals)
         for account in sources:
             effect.reasons |= _may_not_pay(request, account)
-        effect.reasons |= _may_not_receive(target)
+        effect.reasons |= _may_not_receive(request, target)
         for bound in (draw.at_least, draw.up_to):
             effect.reasons |= _misfits(bound or ZERO, coarsest)
-
-        def whole(amount: Fraction) -> Fraction:
-            return max(ZERO, amount // unit * unit)
-
-        spare = [None if one.floor is None else whole(one.available - one.floor) for one in sources]
+        if request.is_forced:
+            assert draw.up_to is not None, "a forced transfer states its amount"
+            return self._forced_shares(draw.sources, draw.target, draw.up_to)
+        spare = [_spare(account, unit) for account in sources]
         funds = None if None in spare else sum(filter(None, spare), ZERO)
-        room = None if target.ceiling is None else whole(target.ceiling - target.balance)
+        room = None if target.ceiling is None else _whole(target.ceiling - target.balance, unit)
         least = unit if draw.at_least is None else draw.at_least
         effect.reasons |= _when(funds is not None and funds < least, "insufficient_funds")
         effect.reasons |= _when(room is not None and room < least, "ceiling_exceeded")
         limits = [one for one in (draw.up_to, funds, room) if one is not None]
         effect.reasons |= _when(not limits, "unbounded")
-        total = needed = min(limits, default=ZERO)
-        changes = {}
-        for name, most in zip(draw.sources, spare, strict=True):
-            changes[name] = -(needed if most is None else min(needed, most))
-            needed += changes[name]
-        return _nonzero(changes | {draw.target: total})
+        return _shares(draw.sources, spare, draw.target, min(limits, default=ZERO))
+
+    def _coarsest(self, names: Iterable[str]) -> Account:
+        return min((self.accounts[name] for name in names), key=lambda account: account.decimals)
+
+    def _forced_shares(self, sources: Sequence[str], target: str, total: Fraction) -> Changes:
+        """Take `total` from the sources in order. The last source gives what the others lack."""
+        unit = Fraction(1, 10 ** self._coarsest([*sources, target]).decimals)
+        spare = [_spare(self.accounts[name], unit) for name in sources[:-1]]
+        return _shares(sources, [*spare, None], target, total)
 
     def _follow_up(self, request: Request) -> Effect:
         assert request.original is not None, "a follow-up has an original"
@@ -311,6 +318,8 @@ class Bank:
             return Effect(
                 {"unknown_transfer"} | _when(request.original in self.declined, wrong_status)
             )
+        if request.action == "capture" and request.is_forced and original.deadline_us is not None:
+            return self._forced_capture(request, request.original, original)
         if request.action == "reverse" and original.status == "reversed":
             return Effect({"already_reversed"})
         if original.status != ("posted" if request.action == "reverse" else "held"):
@@ -323,6 +332,65 @@ class Bank:
         effect.bookings[request.original] = change(request, original, effect)
         return effect
 
+    def _forced_capture(self, request: Request, hold_id: Id, hold: Booking) -> Effect:
+        """Take what an open or ended hold still reserves, and debit the rest."""
+        effect = Effect()
+        part = self._forced_part(request, hold, effect)
+        is_covered = all(abs(part[name]) <= abs(hold.remaining.get(name, ZERO)) for name in part)
+        if part != hold.remaining and not (is_covered and len(hold.signs) == PAIR):
+            for name in _payers(hold):
+                effect.reasons |= _unauthorized(request, self.accounts[name])
+        reserved = _debits(hold.remaining)
+        rest = {} if request.is_final else self._rest_after(hold, part)
+        released = {name: amount - rest.get(name, ZERO) for name, amount in reserved.items()}
+        self._move(request, effect, posted=part, held=_nonzero(released))
+        effect.itemized = part
+        effect.bookings[request.id] = Booking("posted", _signs(part), part, is_plain=False)
+        effect.bookings[hold_id] = replace(
+            hold,
+            status="held" if rest else "captured",
+            remaining=rest,
+            is_captured=True,
+            is_plain=False,
+        )
+        return effect
+
+    def _forced_part(self, request: Request, hold: Booking, effect: Effect) -> Changes:
+        """Return what a forced capture moves, in the hold's order."""
+        payees = [name for name, sign in hold.signs.items() if sign > 0]
+        if request.amount is None:
+            part = self._listed(request, hold, effect)
+        elif len(payees) != 1 or request.amount <= hold.remaining.get(payees[0], ZERO):
+            return self._part(request, hold, effect)
+        else:
+            excess = request.amount - hold.remaining.get(payees[0], ZERO)
+            effect.reasons |= _misfits(excess, self._coarsest(hold.signs))
+            shares = self._forced_shares(_payers(hold), payees[0], excess)
+            part = {
+                name: hold.remaining.get(name, ZERO) + shares.get(name, ZERO) for name in hold.signs
+            }
+        return {name: part[name] for name in hold.signs if part.get(name)}
+
+    def _rest_after(self, hold: Booking, part: Changes) -> Changes:
+        """Return the remainder after a forced capture that is not final.
+
+        The payees lose what the payers' reservations have given: first each payee by at most its
+        own credit, and then in the hold's order.
+        """
+        rest = dict(hold.remaining)
+        used = defaultdict[str, Fraction](Fraction)
+        for name, amount in _debits(hold.remaining).items():
+            rest[name] = min(ZERO, amount - part.get(name, ZERO))
+            used[self.accounts[name].currency] += rest[name] - amount
+        payees = [name for name, amount in hold.remaining.items() if amount > 0]
+        for bounds in (part, hold.remaining):
+            for name in payees:
+                currency = self.accounts[name].currency
+                share = min(used[currency], bounds.get(name, ZERO), rest[name])
+                rest[name] -= share
+                used[currency] -= share
+        return _nonzero(rest)
+
     def _increase(self, request: Request, hold: Booking, effect: Effect) -> Booking:
         added = self._listed(request, hold, effect)
         if request.amount is not None:
@@ -330,15 +398,14 @@ class Bank:
             added = {name: request.amount * sign for name, sign in hold.signs.items()}
         for name, sign in hold.signs.items():
             account = self.accounts[name]
-            effect.reasons |= (
-                _may_not_pay(request, account) if sign < 0 else _may_not_receive(account)
-            )
+            effect.reasons |= (_may_not_pay if sign < 0 else _may_not_receive)(request, account)
             effect.reasons |= _when(account.closed, "account_closed")
         remaining = {
             name: hold.remaining.get(name, ZERO) + added.get(name, ZERO) for name in hold.signs
         }
         for name in (name for name, amount in added.items() if amount > 0):
-            effect.reasons |= _may_not_receive(self.accounts[name], remaining.get(name, ZERO))
+            total = remaining.get(name, ZERO)
+            effect.reasons |= _may_not_receive(request, self.accounts[name], total)
         self._reserve(request, effect, added)
         effect.itemized = added
         effect.bookings[request.id] = Booking("increase")
@@ -424,7 +491,7 @@ class Bank:
         self._move(request, effect, held=_negated(_debits(changes)))
         for name, amount in changes.items():
             if amount > 0:
-                effect.reasons |= _may_not_receive(self.accounts[name], amount)
+                effect.reasons |= _may_not_receive(request, self.accounts[name], amount)
 
     def _move(
         self,
@@ -448,13 +515,13 @@ class Bank:
             for number in (new.balance, new.held, new.available, amount):
                 effect.reasons |= _misfits(number, old)
             effect.reasons |= _when(old.closed, "account_closed")
-            effect.reasons |= _when(old.frozen == "all" and amount != 0, "account_frozen")
+            effect.reasons |= _limit(request, old.frozen == "all" and amount != 0, "account_frozen")
             if amount > 0:
-                effect.reasons |= _may_not_receive(old, amount)
+                effect.reasons |= _may_not_receive(request, old, amount)
             if new.available < old.available and request.action != "capture":
                 effect.reasons |= _may_not_pay(request, old)
                 is_short = old.floor is not None and new.available < old.floor
-                effect.reasons |= _when(is_short, "insufficient_funds")
+                effect.reasons |= _limit(request, is_short, "insufficient_funds")
 
 
 _CONDITION: Final = "condition_failed"
@@ -463,6 +530,11 @@ _STATUS_AFTER: Final = {"void": "voided", "expire": "expired", "reverse": "rever
 
 def _when(condition: bool, reason: str) -> set[str]:  # noqa: FBT001 - a condition, as in `assert`
     return {reason} if condition else set()
+
+
+def _limit(request: Request, is_passed: bool, reason: str) -> set[str]:  # noqa: FBT001 - a condition, as in `assert`
+    """Return the reason for passing a floor, a ceiling or a freeze, unless `force` is set."""
+    return _when(is_passed and not request.is_forced, reason)
 
 
 def _exceeds(request: Request) -> str:
@@ -492,14 +564,39 @@ def _debits(changes: Changes) -> Changes:
     return {name: amount for name, amount in changes.items() if amount < 0}
 
 
+def _payers(booking: Booking) -> list[str]:
+    return [name for name, sign in booking.signs.items() if sign < 0]
+
+
+def _whole(amount: Fraction, unit: Fraction) -> Fraction:
+    return max(ZERO, amount // unit * unit)
+
+
+def _spare(account: Account, unit: Fraction) -> Fraction | None:
+    """Return what an account has above its floor in whole units, or None if it has no floor."""
+    return None if account.floor is None else _whole(account.available - account.floor, unit)
+
+
+def _shares(
+    sources: Sequence[str], spare: Sequence[Fraction | None], target: str, total: Fraction
+) -> Changes:
+    changes = {}
+    needed = total
+    for name, most in zip(sources, spare, strict=True):
+        changes[name] = -(needed if most is None else min(needed, most))
+        needed += changes[name]
+    return _nonzero(changes | {target: total})
+
+
 def _may_not_pay(request: Request, account: Account) -> set[str]:
-    return _unauthorized(request, account) | _when(account.frozen is not None, "account_frozen")
+    reasons = _limit(request, account.frozen is not None, "account_frozen")
+    return reasons | _unauthorized(request, account)
 
 
-def _may_not_receive(account: Account, amount: Fraction = ZERO) -> set[str]:
+def _may_not_receive(request: Request, account: Account, amount: Fraction = ZERO) -> set[str]:
     is_full = account.ceiling is not None and account.balance + amount > account.ceiling
-    reasons = _when(is_full and amount > 0, "ceiling_exceeded")
-    return reasons | _when(account.frozen == "all", "account_frozen")
+    reasons = _limit(request, is_full and amount > 0, "ceiling_exceeded")
+    return reasons | _limit(request, account.frozen == "all", "account_frozen")
 
 
 def _unauthorized(request: Request, account: Account) -> set[str]:

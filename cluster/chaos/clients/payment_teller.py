@@ -1,4 +1,4 @@
-"""Draws requests that use the payment rules of chain format 3, mixed with those of format 2."""
+"""Draws requests that use the payment rules of chain format 3 and later, and those of format 2."""
 
 from collections import deque
 from datetime import UTC, datetime
@@ -26,6 +26,8 @@ _EURO_ACCOUNTS: Final = ("bank", *CUSTOMERS, *EXTRA_ACCOUNTS)
 _DAYS: Final = ("1969-12-29", "1969-12-30", "1969-12-31")
 """Booking dates that precede the time of every block."""
 _REMEMBERED: Final = 6
+_FORCED_SHARE: Final = 0.15
+"""The share of draws that are forced captures, and of the other requests that are forced."""
 _ENDED: Final = frozenset({"not_held", "hold_expired", "already_reversed", "not_reversible"})
 _STALLS: Final = tuple(f"stall-{number}" for number in range(12))
 """Accounts that only groups open which are too large, so that they never exist."""
@@ -51,6 +53,8 @@ class PaymentTeller(Teller):
         """If False, the teller draws only requests that format 2 can hold."""
         self.adds_zeros = False
         """If True, some follow-ups have a posting of zero, which only format 4 ignores."""
+        self.forces = False
+        """If True, some requests are forced, which needs format 5."""
         self.max_group_operations = MAX_GROUP_OPERATIONS
         """The size of the largest group that a block can hold. It must be at least 5."""
         self._restrictions: deque[tuple[str, str]] = deque()
@@ -61,15 +65,21 @@ class PaymentTeller(Teller):
         """The original of each undecided follow-up."""
         self._accepted = {one: deque[_Original](maxlen=_REMEMBERED) for one in (False, True)}
         """The recent transfers (False) and holds (True) that are not known to have ended."""
+        self._closed_holds = deque[_Original](maxlen=_REMEMBERED)
+        """The recent holds that were declined or are known to have ended."""
 
     def observe(self, request_id: UUID, verdict: str) -> None:
         """Receive a verdict, so that most follow-ups name a transfer that is still open."""
         transfer = self._undecided.pop(request_id, None)
         if transfer is not None and verdict == ACCEPTED:
             self._accepted[transfer.is_hold].append(transfer)
+        elif transfer is not None and transfer.is_hold and verdict == "insufficient_funds":
+            self._closed_holds.append(transfer)
         original = self._originals.pop(request_id, None)
         if original and verdict in _ENDED and original in self._accepted[original.is_hold]:
             self._accepted[original.is_hold].remove(original)
+            if original.is_hold:
+                self._closed_holds.append(original)
 
     def any_account(self) -> str:
         """Return an account to read. It may not exist."""
@@ -91,6 +101,8 @@ class PaymentTeller(Teller):
         unopened = [name for name in EXTRA_ACCOUNTS if name not in self.versions]
         if unopened and random.getrandbits(1):
             return [self._request("open", unopened[0], EXTRA_ACCOUNTS[unopened[0]])]
+        if self.forces and random.random() < _FORCED_SHARE:
+            return random.choice((self._forced_capture, self._forced_clearing))()
         draws = self._single, self._group, self._simple_batch, self._oversized_group
         return random.choices(draws, (200, 70, 30, 1))[0]()
 
@@ -186,6 +198,36 @@ class PaymentTeller(Teller):
             self._remember(request.id, original.legs, is_hold=False)
         return [request]
 
+    def _forced_capture(self) -> list[BankRequest]:
+        """Return a forced capture of a recent hold, which may be open, ended or declined."""
+        holds = [*self._accepted[True], *self._closed_holds, self._last]
+        return [self._forced_capture_of(self._random.choice(holds))]
+
+    def _forced_clearing(self) -> list[BankRequest]:
+        """Return a group of a hold, perhaps its end, forced captures and a forced reversal."""
+        random = self._random
+        payer, payee, other = random.sample(_EURO_ACCOUNTS, 3)
+        legs = [(payer, payee), *random.choice(([], [], [(payer, other)], [(other, payee)]))]
+        fields = {"postings": self._lines(legs), "hold_s": random.choice((1, 600)), "force": True}
+        members = [self._request("transfer", "", fields)]
+        hold = _Original(members[0].id, legs, is_hold=True)
+        self._remember(hold.id, legs, is_hold=True)
+        if ending := random.choice(("", "", "void", "capture")):
+            members.append(self._request(ending, str(hold.id), {}))
+        members += [self._forced_capture_of(hold) for _ in range(random.randint(1, 2))]
+        if random.getrandbits(1):
+            members.append(self._request("reverse", str(members[-1].id), {"force": True}))
+        return linked(members)
+
+    def _forced_capture_of(self, hold: _Original) -> BankRequest:
+        random = self._random
+        legs = random.sample(hold.legs, random.randint(1, len(hold.legs)))
+        parts: list[dict[str, Any]] = [{"amount": self._amount()}, {"postings": self._lines(legs)}]
+        fields = random.choice(parts) | {"force": True, "final": bool(random.getrandbits(1))}
+        request = self._request("capture", str(hold.id), fields | self._date())
+        self._remember(request.id, hold.legs, is_hold=False)
+        return request
+
     def _control(self) -> list[BankRequest]:
         """Return a change of an account. Freezes and ceilings are lifted soon, oldest first."""
         random, name = self._random, self._random.choice((*CUSTOMERS, "ada", "eve", "voucher"))
@@ -214,6 +256,8 @@ class PaymentTeller(Teller):
         if self._rarely():
             until_s = max(0, self.now_us // 1_000_000 + self._random.choice((0, 1, 1, 60)))
             fields = fields | {"valid_until": datetime.fromtimestamp(until_s, UTC).isoformat()}
+        if self.forces and takes_force(action, fields) and self._random.random() < _FORCED_SHARE:
+            fields = fields | {"force": True}
         text = f"order-{self._random.getrandbits(64)}" if self._rarely() else None
         request_id = self._new_id() if text is None else id_to_uuid(text)
         return BankRequest(request_id, action, subject, fields, text_id=text)
@@ -226,6 +270,13 @@ class PaymentTeller(Teller):
 
     def _date(self) -> dict[str, Any]:
         return {} if self._random.randrange(5) else {"date": self._random.choice(_DAYS)}
+
+
+def takes_force(action: str, fields: dict[str, Any]) -> bool:
+    """Return True if a valid request stays valid with `force`."""
+    if action == "capture":
+        return bool(fields.get("amount") or fields.get("postings"))
+    return action in {"transfer", "increase", "reverse"} and "up_to" not in fields
 
 
 def linked(requests: list[BankRequest]) -> list[BankRequest]:

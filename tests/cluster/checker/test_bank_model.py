@@ -1,5 +1,6 @@
 """The rules agree with the reference model on seeded requests. The checker detects errors."""
 
+import re
 from collections import Counter
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -9,7 +10,7 @@ from uuid import UUID
 
 import pytest
 
-from bitnexus.cluster.chaos.clients.payment_teller import PaymentTeller, linked
+from bitnexus.cluster.chaos.clients.payment_teller import PaymentTeller, linked, takes_force
 from bitnexus.cluster.chaos.clients.teller import ACCOUNTS, KEYS, BankRequest
 from bitnexus.cluster.checker.bank import Balance, BalanceRead, Replay
 from bitnexus.cluster.checker.bank_decoding import decode_recorded
@@ -24,6 +25,9 @@ from bitnexus.consensus.block import (
 )
 from bitnexus.consensus.decisions import is_decision
 from bitnexus.node.protocol.input.operations import open_operation
+from tests.cluster.checker.force_defects import FORCE_DEFECTS
+from tests.cluster.checker.forced_requests import forced_request
+from tests.cluster.simulation.defects import planted
 from tests.consensus.accounts.memory_books import MemoryBooks
 
 ACTIONS = {"open", "update", "transfer", "capture", "void", "expire", "reverse", "condition"}
@@ -152,6 +156,16 @@ def extreme_payment(random, bank, earlier):
     return BankRequest(UUID(bytes=random.randbytes(16)), action, subject, fields)
 
 
+def forced(random, bank, request):
+    """Returns the request with `force` if it takes that. A capture often names an ended hold."""
+    holds = [key for key, booking in bank.bookings.items() if booking.deadline_us is not None]
+    if request.action == "capture" and holds and random.getrandbits(1):
+        request = request._replace(subject=str(UUID(bytes=random.choice(holds))))
+    if not takes_force(request.action, request.fields):
+        return request
+    return request._replace(fields=request.fields | {"force": True})
+
+
 def extreme_request(random, teller, bank):
     """Returns the bytes of one operation or of a group, unless they are invalid in themselves."""
     is_group = teller.has_payment_rules and not random.randrange(5)
@@ -161,34 +175,43 @@ def extreme_request(random, teller, bank):
             requests.append(extreme_payment(random, bank, requests))
         else:
             requests.append(extreme_operation(random, bank))
+        if teller.forces and random.getrandbits(1):
+            requests[-1] = forced(random, bank, requests[-1])
     try:
         return [one.raw for one in teller.signed(linked(requests) if is_group else requests)]
     except InvalidTransactionError:
         return []
 
 
-def compare(seed, draw, blocks):
+def compare(seed, draw, blocks, *, forces=False):
+    """Decides random blocks until the checker finds a violation, and returns the comparison."""
     random, run, queue = Random(seed), Comparison(), []
     teller, switch_at = PaymentTeller(random, CLUSTER_ID), random.choice((0, 0, 8, 20))
     teller.adds_zeros = seed % 2 == 1
+    teller.forces = forces
+    if forces:
+        switch_at = 0
     for number in range(blocks):
         teller.has_payment_rules, teller.now_us = number >= switch_at, run.books.now_us
         newest = 4 if teller.adds_zeros and number >= switch_at + 5 else 3
         run.books.chain_format = newest if teller.has_payment_rules else 2
+        if forces:
+            run.books.chain_format = 5
         for _ in range(random.randrange(10)):
             queue += draw(random, teller, run.replay.bank)
         run.books.now_us += random.choice((0, 1, 499_999, 500_000, 500_000))
         due = run.replay.overdue(run.books.now_us) if random.getrandbits(1) else []
         ended = list(run.books.status_changes)[-1:]  # the index can list a hold that has ended
         queue = run.seal(queue, [*due, *ended])
-        assert [] == run.tally.breaches, f"seed {seed}"
+        if run.tally.breaches:
+            break
         assert not set(due) & set(run.replay.overdue(run.books.now_us))
         for identifier, verdict in run.verdicts.items():
             teller.observe(identifier, verdict)
         bank = run.replay.bank
         teller.versions = {name: account.version for name, account in bank.accounts.items()}
         teller.last = {user: UUID(bytes=last) for user, last in bank.last_records.items()}
-    return run.seen
+    return run
 
 
 @pytest.mark.timeout(900)
@@ -197,9 +220,31 @@ def test_the_rules_agree_with_the_model(times):
     seen = Counter()
     for draw, seeds in ((workload_request, 10), (extreme_request, 30)):
         for seed in range(seeds * times):
-            seen += compare(seed, draw, blocks=30)
+            run = compare(seed, draw, blocks=30)
+            assert [] == run.tally.breaches, f"seed {seed}"
+            seen += run.seen
     assert set() == set(DeclineReason) - seen.keys() - {"too_large"}
     assert ACTIONS == {action for action in ACTIONS if seen[action, "accepted"]}
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("times", [1, pytest.param(20, marks=pytest.mark.thorough)])
+def test_forced_operations_agree_with_the_model(times):
+    for draw, seeds in ((forced_request, 20), (workload_request, 2), (extreme_request, 5)):
+        for seed in range(seeds * times):
+            breaches = compare(seed, draw, blocks=30, forces=True).tally.breaches
+            assert [] == breaches, f"{draw.__name__}, seed {seed}"
+
+
+@pytest.mark.parametrize("name", FORCE_DEFECTS)
+def test_random_requests_expose_a_defect_of_forced_operations(name):
+    plant, found_by = FORCE_DEFECTS[name]
+    with planted(plant):
+        for seed in range(200):
+            breaches = compare(seed, forced_request, blocks=15, forces=True).tally.breaches
+            if any(re.search(found_by, breach.detail) for breach in breaches):
+                return
+    pytest.fail("no seed exposes the defect")
 
 
 DEPOSIT, PAYMENT = UUID(int=1), UUID(int=2)
@@ -266,6 +311,16 @@ def test_forged_balances_are_detected(run, ada, bob, rules):
     for name, cents in {"ada": ada, "bob": bob}.items():
         decision.accounts[name] = replace(decision.accounts[name], balance=Fraction(cents) / 100)
     run.replay.add_decisions([decision], 3, 0, 3)
+    assert rules == run.tally.found.keys()
+
+
+@pytest.mark.parametrize(("chain_format", "rules"), [(5, set()), (4, {BankRule.MODEL})])
+def test_a_forced_overdraft_is_valid_only_from_format_5(run, chain_format, rules):
+    postings = [("ada", "-8", "EUR"), ("bob", "8", "EUR")]
+    request = BankRequest(PAYMENT, "transfer", "", {"postings": postings, "force": True})
+    run.books.chain_format = 5
+    run.replay.add_decisions([decode_recorded(*run.books.decide(request.raw))], 3, 0, chain_format)
+    assert -3 == run.replay.bank.accounts["ada"].balance
     assert rules == run.tally.found.keys()
 
 
