@@ -98,7 +98,7 @@ class _Checked:
             for position in range(start, end):
                 if position in self._errors:
                     raise InvalidTransactionError(*self._errors[position])
-        return self.operations[start:end]  # type: ignore[return-value]
+        return self.operations[start:end]  # type: ignore[return-value]  # none is None
 
 
 def _check_run(operations: Sequence[Operation], size_bytes: int, chain_format: int) -> None:
