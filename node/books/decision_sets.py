@@ -26,7 +26,7 @@ from bitnexus.consensus.accounts.results import (
 )
 from bitnexus.consensus.block import Block
 from bitnexus.consensus.decisions import decode_stored
-from bitnexus.node.books.account_views import Original, Recorded, is_hold, released_by
+from bitnexus.node.books.account_views import Original, Recorded, is_hold
 from bitnexus.node.books.all_follow_ups import AllFollowUps
 from bitnexus.node.books.decision_reads import (
     READ_AHEAD_BYTES,
@@ -364,14 +364,27 @@ class DecisionSet:
             self._peers[one.receipt.id] = peers
 
 
-def with_known_original(follow_up: Recorded, original: Decision) -> Recorded | None:
-    """Complete an accepted follow-up, or return None if `with_original` must read more."""
-    if _before_capture(follow_up) is not None and _ends_transfer(follow_up):
+def with_known_original(
+    recorded: Recorded, known: Callable[[bytes], Decision | None]
+) -> Recorded | None:
+    """Complete an accepted payment as `with_original` does, or return None if that needs a read.
+
+    `known` returns the decision with an id, if it is in memory.
+    """
+    if (original_id := _source_id(recorded.decision)) is None:
+        return recorded
+    if _before_capture(recorded) is not None and _ends_transfer(recorded):
         return None
-    if not isinstance(terms := original.operation.terms, TransferTerms):
-        return None  # a reversed capture inherits the texts of its hold
-    released = released_by(original, follow_up.decision, None)
-    return replace(follow_up, original=Original(terms.memo, terms.reference, released))
+    if (decision := known(original_id)) is None:
+        return None
+    # Only the texts and the postings of an original are used, so it needs no receipt of its own.
+    original = Recorded(recorded.receipt, decision, 0)
+    if (hold_id := _source_id(decision)) is not None:  # a reversed capture has a hold
+        if (hold := known(hold_id)) is None:
+            return None
+        held = Recorded(recorded.receipt, hold, 0)
+        original = replace(original, original=Original(held.memo, held.reference, None))
+    return replace(recorded, original=Original.of(original, recorded.decision))
 
 
 def changeable_id(decision: Decision) -> bytes | None:
