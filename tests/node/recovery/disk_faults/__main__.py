@@ -1,12 +1,14 @@
 """Runs the release's search: `python -m tests.node.recovery.disk_faults --seed 0`.
 
 It flips a bit in every byte of LMDB's structures in each kind of store, and draws further faults
-until it has tried `--faults` in all.
+until it has tried `--faults` in all. Chains with a journal get a tenth of that number in addition.
 """
 
 import argparse
 import sys
 from collections import Counter
+from functools import partial
+from itertools import chain
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -31,6 +33,7 @@ DRAWN_PER_TRIAL = 1_500
 DEEP_BLOCKS = 2_600
 """Enough blocks for two levels of branch pages."""
 DEEP_FAULTS = 300
+JOURNAL_FAULTS = 80
 
 
 def main():
@@ -39,19 +42,33 @@ def main():
     parser.add_argument("--faults", type=int, default=100_000)
     arguments = parser.parse_args()
     outcomes, violations = Counter(), []
-    for trial, faults in _searches(arguments.seed):
+    journal_faults = arguments.faults // 10
+    searches = chain(_journal_searches(arguments.seed, journal_faults), _searches(arguments.seed))
+    for trial, faults in searches:
         findings = search(trial, faults)
         outcomes += findings.outcomes
         violations += findings.violations
         _write(f"{trial.name}: {len(faults)} faults, {_totals(findings.outcomes, 2)}")
         for violation in findings.violations:
             _write(violation)
-        if _tried(outcomes) >= arguments.faults:
+        if _tried(outcomes) >= arguments.faults + journal_faults:
             break
     for column in range(3):
         _write(_totals(outcomes, column))
     _write(f"{_tried(outcomes)} faults, {len(violations)} violations")
     sys.exit(bool(violations))
+
+
+def _journal_searches(first_seed, count):
+    """Yield few faults for each of many seeds, because a seed selects the journal's state."""
+    for seed in range(first_seed, first_seed + count // (2 * JOURNAL_FAULTS)):
+        random = Random(seed)
+        with TemporaryDirectory(dir=TRIALS_DIRECTORY) as base:
+            saved = JournaledChain(Path(base), seed)
+            for create in (partial(JournalTrial, is_large=bool(seed % 5)), RunningJournalTrial):
+                trial = create(saved)
+                kinds = random.choices(KINDS, k=JOURNAL_FAULTS)
+                yield trial, [trial.file.draw(random, kind) for kind in kinds]
 
 
 def _searches(first_seed):
@@ -73,9 +90,6 @@ def _searches(first_seed):
 
 def _trials(base, seed, *, is_first):
     saved, books = SavedChain(base / "chain", seed), SavedBooks(base / "books", seed)
-    journaled = JournaledChain(base / "journal", seed)
-    yield JournalTrial(journaled, is_large=True)
-    yield RunningJournalTrial(journaled)
     if is_first:
         yield from file_trials(saved, books)
     yield ChainTrial(saved, is_large=True)
