@@ -107,7 +107,7 @@ def format_marker(version, _):
 def test_another_format_version_is_refused_in_one_line(stored, path):
     """The error states the directory, both versions and the remedy, and nothing is changed."""
     for version, advice in (
-        (5, "; a newer release wrote it, so use that release"),
+        (9, "; a newer release wrote it, so use that release"),
         (0, ""),
     ):
         edit(path, "meta", b"format", partial(format_marker, version))

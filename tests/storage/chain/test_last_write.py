@@ -157,7 +157,7 @@ def test_a_damaged_map_size_in_both_meta_pages_is_harmless(stored, path, opened)
 
 def test_a_damaged_version_under_both_meta_pages_is_not_a_newer_release(stored, path):
     file = path / "data.mdb"
-    file.write_bytes(file.read_bytes().replace(b"chain/1", b"chain/5"))
+    file.write_bytes(file.read_bytes().replace(b"chain/1", b"chain/9"))
     with pytest.raises(DamagedStoreError, match="format version does not match"):
         check_pages(path, everything=False)
 
