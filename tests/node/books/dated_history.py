@@ -11,6 +11,7 @@ import msgspec
 from bitnexus import DeclinedError
 from bitnexus.cluster.checker.bank_decoding import decode_recorded
 from bitnexus.cluster.checker.bank_model import Bank
+from bitnexus.consensus.accounts.operations import FORCE_FORMAT
 from bitnexus.consensus.decisions import is_decision
 from bitnexus.node.books.account_reads import EntryQuery
 from bitnexus.node.books.account_tree import AccountTree, TreeQuery
@@ -37,12 +38,16 @@ async def extend(node, chance, count):
         amount = chance.randint(5, 10 ** chance.choice((1, 1, 1, 20)))
         parties, hold_s = chance.sample(NAMES, 2), 86_400 if is_hold else None
         first = await record(node.transfer, *parties, amount, "JPY", hold_s=hold_s)
+        hold_id = first.id
         parts = [(node.capture, {"final": False}), (node.void, {}), (node.increase, {})]
         for _ in range(chance.randrange(5)):
             write, more = chance.choice(parts) if is_hold else (node.reverse, {})
             await record(write, first.id, amount=chance.randint(1, 4), **more)
         if is_hold and chance.randrange(3):
             first = await record(chance.choice((node.capture, node.void)), first.id) or first
+        if is_hold and node.chain_format >= FORCE_FORMAT and chance.randrange(2):
+            late = {"amount": chance.randint(1, 12), "final": chance.random() < 0.3}
+            first = await record(node.capture, hold_id, force=True, **late)
         if amount % 3 == 0:
             await record(node.reverse, first.id)
 
@@ -57,7 +62,7 @@ async def replay(node):
     bank, entries, bookings = Bank(), defaultdict(list), []
     for index in range(node.applied_index + 1):
         block = await node.block(index)
-        bank.now_us, bank.chain_format = block.timestamp_us, 3
+        bank.now_us, bank.chain_format = block.timestamp_us, node.chain_format
         today = datetime.fromtimestamp(block.timestamp_us // 10**6, UTC).date().isoformat()
         for position, raw in enumerate(block.transactions):
             if is_decision(raw):

@@ -43,7 +43,7 @@ pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.usefixtures(
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def original(always_indexed, tmp_path_factory):
     base = tmp_path_factory.mktemp("dates")
-    (config,) = cluster_folders(base, 1, initial_chain_format=3)
+    (config,) = cluster_folders(base, 1, initial_chain_format=5)
     async with Node(config) as node:
         await extend(node, Random(0), 270)
         await wait_saved(node)
