@@ -297,6 +297,7 @@ def _operation_fields(step: Step) -> Fields:
         "operation": request.action,
         "kind": "hold" if is_hold else request.action,
         "date": step.date,
+        "forced": request.is_forced,
     }
 
 

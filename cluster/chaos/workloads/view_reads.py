@@ -39,7 +39,9 @@ _FIRST_CLIENT: Final = 920_000
 _LINE_BLOCKS: Final = 500
 _PAGE_ROWS: Final = 500
 _ACCOUNT: Final = "account version currency balance held available floor ceiling closed frozen"
-_STATEMENT_ROW: Final = "index kind date version amount currency balance held status ended_by"
+_STATEMENT_ROW: Final = (
+    "index kind date version amount currency balance held status ended_by"
+)
 _TOTALS: Final = "opening_balance opening_held closing_balance closing_held"
 _ENTRIES: Final = """
     SELECT block_index AS index, id, account, version, date, amount, currency, balance, held
@@ -76,7 +78,10 @@ _RECORD_QUERIES: Final[dict[ViewTable, str]] = {
         WHERE kind <> ALL (%(reserved)s) ORDER BY block_index, position
     """
 }
-_QUERIES: Final = {1: _RECORD_QUERIES, 3: _ACCOUNT_QUERIES, 4: _PAYMENT_QUERIES}
+_FORCE_QUERIES: Final[dict[ViewTable, str]] = {
+    "transfers": _TRANSFERS.format(", remaining, ended_by, forced")
+}
+_QUERIES: Final = {1: _RECORD_QUERIES, 3: _ACCOUNT_QUERIES, 4: _PAYMENT_QUERIES, 5: _FORCE_QUERIES}
 """The queries that each schema version adds or replaces."""
 
 
@@ -201,7 +206,10 @@ class _NodeReader:
                 totals.append(amounts)
             if len(rows) > account.version:
                 break  # the pages repeat rows, and may never end
-        fields = ({"id": row.transfer} | _pick(row, _STATEMENT_ROW) for row in rows)
+        fields = (
+            {"id": row.transfer, "forced": bool(row.forced)} | _pick(row, _STATEMENT_ROW)
+            for row in rows
+        )
         _record(self._journal, view, "statement", fields)
         _record(self._journal, view, "totals", totals)
         return rows
@@ -276,6 +284,7 @@ def _postgres_row(row: dict[str, Any]) -> Fields:
 def _transfer_row(transfer: Transfer) -> Fields:
     original = transfer.original_after or None
     return _pick(transfer, "index id kind date status reason original") | {
+        "forced": bool(transfer.forced),
         "postings": None if transfer.reason else _net(transfer.postings),
         "remaining": _net(transfer.remaining),
         "released": _net(transfer.released or ()),

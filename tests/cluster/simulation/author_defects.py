@@ -100,7 +100,7 @@ AUTHOR_DEFECTS = (
     ),
     author_defect(
         "format 4 declines a posting of zero",
-        in_format(follow_ups, 5),
+        in_format(follow_ups, 6),
         "is (exceeds_hold|exceeds_transfer|currency_mismatch), but the model gives",
         script=CAPTURES_ZERO,
     ),

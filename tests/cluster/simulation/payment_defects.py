@@ -12,6 +12,7 @@ from bitnexus.consensus.accounts.operations import NO_OPTIONS, Capture, Reverse
 from bitnexus.consensus.accounts.tail import Tail
 from bitnexus.node.member import intake
 from bitnexus.node.member.mempool import QueueLimits
+from tests.cluster.checker.force_defects import FORCE_DEFECTS
 from tests.cluster.simulation.account_defects import DIFFERS, HOLD, PAYMENT
 from tests.cluster.simulation.defects import DISTANT, Defect, replaced
 from tests.cluster.simulation.scripts import await_leader, pay, request, send, sends, signed, wait
@@ -110,7 +111,25 @@ def contests_a_member(world):
 
 payment_defect = partial(Defect, workload="payments", seconds=4.0, profile="calm")
 
+
+def force_defect(name, *steps):
+    """The tests of the checker plant all defects of forced operations, without a cluster."""
+    plant, found_by = FORCE_DEFECTS[name]
+    return payment_defect(name, (plant,), found_by, workload="mixed", script=sends(*steps))
+
+
 PAYMENT_DEFECTS = (
+    force_defect(
+        "a forced capture releases an ended hold again",
+        HOLD,
+        request("void", HOLD),
+        request("capture", HOLD, amount="1", force=True),
+    ),
+    force_defect(
+        "an overdrawn account can pay without force",
+        pay("ada", "eve", "15", force=True),
+        pay("ada", "eve", "1"),
+    ),
     payment_defect(
         "a freeze is ignored",
         ((checks, "check_not_frozen", replaced(lambda _changes: None)),),
