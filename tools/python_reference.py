@@ -5,7 +5,7 @@ import inspect
 import re
 from annotationlib import Format, ForwardRef
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import is_dataclass
 from enum import Enum
 from functools import cache
@@ -26,26 +26,41 @@ from typing import (
 import bitnexus.testing
 from tools.public_api import public_parameters
 
+type Fields = dict[str, tuple[str, str]]
+"""The type and the description of each field, by name."""
+
 _WIDTH: Final = 88
-_COMMON: Final = 4
+_COMMON: Final = 3
 """The type of a keyword argument that this many methods of `Ledger` share is stated once."""
 _NAME: Final = re.compile(r"(?<![\w.'])[A-Z]\w+")
 """Matches a name in an annotation that can be a type alias."""
+_NOT_JSON: Final = re.compile("Decimal|UUID|UnsetType|bytes|tuple")
+"""Matches a field's type that does not follow from the field's schema."""
+_FIELD_PAGES: Final = {
+    "NewTransfer": "routes.md#newtransfer",
+    "NodeConfig": "configuration.md#node-settings",
+    "OperationResult": "routes.md#operationresult",
+}
+"""Other pages that describe the fields of a class, with some differences in their names."""
 _NODE_MEMBERS: Final = (
-    "account accounts administration alarms applied_index atomic batch block "
-    "capture chain_format cluster_id commit_index config entries failed find_transfers "
-    "follow_ups get_accounts get_group get_transfer history incarnations increase "
-    "lock_period open_account period_locks receipt_status record_transaction reverse status "
-    "stop submit transfer transfers trial_balance update_account users void"
+    "administration alarms applied_index atomic batch block capture chain_format cluster_id "
+    "commit_index config failed history incarnations increase lock_period open_account "
+    "receipt_status record_transaction reverse status stop submit transfer transfers "
+    "update_account users void"
 )
-"""The public members of `Node`. Its other members serve the HTTP handlers."""
+"""The public members of `Node`, besides `_NODE_READS`. All others serve the HTTP handlers."""
+_NODE_READS: Final = (
+    "account accounts entries find_transfers follow_ups get_accounts get_group get_transfer "
+    "period_locks trial_balance"
+)
+"""The reads of `Node` that are described by the methods of `Ledger` with their names."""
 
 
-def paragraphs(field_texts: Mapping[str, Collection[str]]) -> Iterator[str]:
+def paragraphs(schemas: Mapping[str, Any]) -> Iterator[str]:
     """Yield the paragraphs of `docs/reference/python.md`.
 
-    `field_texts` has the field descriptions of each schema in routes.md. A class with the name of
-    a schema links to these descriptions instead of repeating them.
+    `schemas` has the OpenAPI schemas of routes.md. A class with the name of a schema links to that
+    schema instead of repeating it.
     """
     yield "# Python"
     yield (
@@ -55,9 +70,17 @@ def paragraphs(field_texts: Mapping[str, Collection[str]]) -> Iterator[str]:
         "A default of `...` is not a literal. If the argument's type includes `Unchanged`, omit "
         "the argument to keep the current value."
     )
+    yield (
+        "A class that links to a schema has all fields of that schema. This page lists only its "
+        "properties, and the fields whose Python type, such as `Decimal`, is not a JSON type."
+    )
     yield "## Common arguments"
     yield "A keyword argument that a signature shows without a type has this type:"
     yield "\n".join(f"- `{name}: {hint}`" for name, hint in sorted(_common_arguments().items()))
+    yield (
+        "In the signature of a `_page` method, `...` stands for the arguments of the method "
+        "without that suffix, except for `page_size`."
+    )
     described: dict[str, str] = {}
     sections: dict[str, dict[str, object]] = {
         name: {} for name in ("Clients", "Functions", "Types", "Errors", "Testing")
@@ -71,8 +94,7 @@ def paragraphs(field_texts: Mapping[str, Collection[str]]) -> Iterator[str]:
         for name, value in values.items():
             yield f"### {name}"
             if inspect.isclass(value):
-                yield from _class(value)
-                yield from _attributes(value, field_texts.get(name, ()))
+                yield from _class_and_fields(value, schemas.get(name, {}))
                 yield from _methods(value, described)
             else:
                 yield from _describe(name, value)
@@ -95,6 +117,29 @@ def _describe(name: str, value: object) -> Iterator[str]:
         yield f"A constant of type `{type(value).__name__}`."
 
 
+def _class_and_fields(kind: type, schema: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a class's description and attributes, except for what another page describes."""
+    fields = _all_fields(kind, _own_classes(kind))
+    inherited = _all_fields(kind, _exported_bases(kind))
+    names = (fields | inherited).keys()
+    if names and names == schema.get("properties", {}).keys():
+        yield f"See the [schema](routes.md#{kind.__name__.lower()})."
+        yield _base(kind)
+        fields = {name: (hint, "") for name, (hint, _) in fields.items() if _NOT_JSON.search(hint)}
+    else:
+        yield from _class(kind)
+        if link := _FIELD_PAGES.get(kind.__name__):
+            yield f"Fields ([descriptions]({link})):"
+            fields = {name: (hint, "") for name, (hint, _) in fields.items()}
+    yield _attributes(kind, fields)
+
+
+def _base(kind: type) -> str:
+    if exported := _exported_bases(kind):
+        return f"Extends [`{exported[0].__name__}`](#{exported[0].__name__.lower()})."
+    return ""
+
+
 def _class(kind: type) -> Iterator[str]:
     """Yield a class's constructor, docstring and base class."""
     own = _own_classes(kind)
@@ -104,8 +149,7 @@ def _class(kind: type) -> Iterator[str]:
         yield from (_doc(kind.__doc__), _doc(constructor.__doc__))
     else:
         yield _doc(kind.__doc__)
-    if exported := _exported_bases(kind):
-        yield f"Extends [`{exported[0].__name__}`](#{exported[0].__name__.lower()})."
+    yield _base(kind)
     if issubclass(kind, Enum):
         yield f"Members: {', '.join(f'`{one.name}`' for one in kind)}."
 
@@ -117,26 +161,24 @@ def _is_handwritten(function: FunctionType) -> bool:
     )
 
 
-def _attributes(kind: type, schema_texts: Collection[str]) -> Iterator[str]:
-    """Yield the list of a class's fields and properties."""
+def _all_fields(kind: type, owners: Sequence[type]) -> Fields:
+    """Return the public fields of `kind` that the classes in `owners` declare."""
     removed = {"removed_fields", *getattr(kind, "removed_fields", ())}
-    fields = {
+    return {
         name: (hint, note)
-        for one in reversed(_own_classes(kind))
-        for name, hint, note in _fields(one)
+        for owner in reversed(owners)
+        for name, hint, note in _fields(owner)
         if _is_listed(kind, name) and name not in removed
     }
-    linked = {name for name, (_, note) in fields.items() if f"{note}." in schema_texts}
-    if linked:
-        yield f"Fields ([descriptions](routes.md#{kind.__name__.lower()})):"
-    lines = [
-        f"- `{name}: {hint}` {'' if name in linked else note}".rstrip()
-        for name, (hint, note) in fields.items()
-    ]
+
+
+def _attributes(kind: type, fields: Fields) -> str:
+    """Return the list of `fields` and of the class's properties."""
+    lines = [f"- `{name}: {hint}` {note}".rstrip() for name, (hint, note) in fields.items()]
     for name, member in _members(kind).items():
         if isinstance(member, property):
             lines.append(f"- `{name}` (property): {' '.join(_doc(member.__doc__).split())}")
-    yield "\n".join(lines)
+    return "\n".join(lines)
 
 
 def _methods(kind: type, described: dict[str, str]) -> Iterator[str]:
@@ -147,7 +189,7 @@ def _methods(kind: type, described: dict[str, str]) -> Iterator[str]:
             continue
         call = _call(name, member)
         if kind is bitnexus.Ledger:
-            call = re.sub("Async(?=Iterator|Generator)", "", call)
+            call = _page_call(name) or re.sub("Async(?=Iterator|Generator)", "", call)
         heading, text = f"{kind.__name__}.{name}", f"{call}\n\n{_doc(member.__doc__)}".strip()
         if link := _difference(kind, name):
             repeated.append(link)
@@ -158,7 +200,26 @@ def _methods(kind: type, described: dict[str, str]) -> Iterator[str]:
             own += [f"#### {heading}", text]
     if repeated:
         yield f"It also has these methods, with the same arguments: {', '.join(repeated)}."
+    if kind is bitnexus.Node:
+        reads = ", ".join(_method_link(f"Ledger.{name}") for name in _NODE_READS.split())
+        yield (
+            f"It has these reads, with [some differences](../examples/embedding.md"
+            f"#differences-from-the-client): {reads}."
+        )
     yield from own
+
+
+def _page_call(name: str) -> str | None:
+    """Describe the call of a `_page` method of `Ledger` by that of its iterator, if they match."""
+    page = getattr(bitnexus.Ledger, name)
+    whole = getattr(bitnexus.Ledger, name.removesuffix("_page"), page)
+    own = {parameter.name: parameter.default for parameter in public_parameters(page)}
+    other = {parameter.name: parameter.default for parameter in public_parameters(whole)}
+    size = other.pop("page_size", None)
+    if own != other | {"limit": size, "after": None}:
+        return None
+    returned = inspect.signature(page, annotation_format=Format.STRING).return_annotation
+    return f"`{name}(..., limit={size}, after=None) -> {returned}`"
 
 
 def _members(kind: type) -> dict[str, object]:

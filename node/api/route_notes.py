@@ -10,16 +10,6 @@ _BACKWARD_SCAN: Final = (
 _BY_DATE: Final = (
     "If a read by booking date exceeds `timeout_ms`, a retry at the same node continues it."
 )
-_COSIGNED: Final = (
-    "With `quorum=majority`, the response is 503 `no-majority` if too few voters sign, and `detail`"
-    " names the missing voters. With `witnesses`, the response is 503 `not-witnessed` if too few"
-    " witnesses have cosigned within `timeout_ms`."
-)
-_EARLIER_SIZE: Final = (
-    "A node that was not yet a member at `size` responds with 503, because the proof could not show"
-    " that its key belongs to a member. Send the request to a member that joined earlier, or omit"
-    " `size` and link your saved head to the proof's head with `/consistency`."
-)
 
 ROUTE_NOTES: Final = {
     "listAccounts": (
@@ -39,8 +29,6 @@ ROUTE_NOTES: Final = {
         "To build a proof file, write the response as one line. While `next` is not null, repeat"
         " the request with `after` and with the `size` of the first page, and append each response."
         " Any node can serve any page."
-        f"\n\n{_COSIGNED}"
-        f"\n\n{_EARLIER_SIZE}"
     ),
     "listHolds": _BACKWARD_SCAN,
     "listIncomingHolds": (
@@ -102,15 +90,13 @@ ROUTE_NOTES: Final = {
     ),
     "readHead": (
         "The head's origin and key name are `bitnexus-ledger/CLUSTER_ID`. The node signs with its"
-        f" own Ed25519 key (signature type 0x01). {_COSIGNED}"
+        " own Ed25519 key (signature type 0x01)."
     ),
     "proveTransaction": (
         "This route proves only plain records without a condition. For a transfer or another"
-        f" operation, use `/proofs/{{id}}/decision`.\n\n{_COSIGNED}\n\n{_EARLIER_SIZE}"
+        " operation, use `/proofs/{id}/decision`."
     ),
-    "proveDecision": (
-        f"A decline also has a proof, with status 200.\n\n{_COSIGNED}\n\n{_EARLIER_SIZE}"
-    ),
+    "proveDecision": "A decline also has a proof, with status 200.",
     "readCluster": (
         "This route also works without a leader, and `leader` is then null. `cluster_id` is the"
         " hash of the genesis block. `incarnation` is the hash of the latest recovery block, or"

@@ -24,8 +24,8 @@ SignerKeys = Annotated[list[Hash], Meta(description="The public keys that signed
 Author = Annotated[
     str,
     Meta(
-        description="The name of the token that sent the request. Only chain format 4 records it,"
-        " and scoped tokens never receive it"
+        description="The name of the token that sent the request. It is recorded from chain"
+        " format 4 on, and scoped tokens never receive it"
     ),
 ]
 Payload = Annotated[

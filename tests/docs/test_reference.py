@@ -77,7 +77,8 @@ def test_the_command_reference_has_every_help_text():
 def test_the_route_reference_has_every_description():
     page = plain((DIRECTORY / "routes.md").read_text("utf-8")).replace("`", "")
     document = json.loads(make_document(ROUTES, version=""))
-    texts = set(descriptions([document["paths"], document["components"]["schemas"]]))
+    whole = descriptions([document["paths"], document["components"]["schemas"]])
+    texts = {paragraph for text in whole for paragraph in text.split("\n\n")}
     lists_of_values = {text for text in texts if re.fullmatch(r"(\w+, )+\w+ or \w+", text)}
     assert [] == [
         text for text in texts - lists_of_values if plain(text).replace("`", "") not in page

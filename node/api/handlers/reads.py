@@ -159,11 +159,21 @@ TOTALS_PARAMETERS: Final[tuple[Parameter, ...]] = (
 HEAD_TYPE: Final = "text/plain; charset=utf-8"
 _MAX_SIZE: Final = (1 << 63) - 1
 _HOW: Final = "Defaults to all applied blocks. The node waits if it has applied fewer"
-_SIZE: Final = IntParam("size", 1, _MAX_SIZE, None, f"The number of blocks to cover. {_HOW}")
+_SIZE: Final = IntParam(
+    "size",
+    1,
+    _MAX_SIZE,
+    None,
+    f"The number of blocks to cover. {_HOW}. A node that was not yet a member at this size responds"
+    " to a request for a proof with 503, because the proof could not show that its key belongs to a"
+    " member. Send the request to a member that joined earlier, or omit `size` and link your saved"
+    " head to the proof's head with `/consistency`",
+)
 _QUORUM: Final = ChoiceParam(
     "quorum",
     ("node", "majority"),
-    "`majority` adds the signature of every voter that responds, and fails without a majority",
+    "`majority` adds the signature of every voter that responds. If too few voters sign, the"
+    " response is 503 `no-majority`, and `detail` names the missing voters",
 )
 HEAD_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, _QUORUM, *WITNESS_PARAMETERS, TIMEOUT)
 PROOF_PARAMETERS: Final[tuple[Parameter, ...]] = (

@@ -11,7 +11,12 @@ from bitnexus.node.proofs.witness.submitter import WitnessedHead
 
 WITNESS_PARAMETERS: Final = (
     IntParam(
-        "witnesses", 0, MAX_WITNESSES, 0, "Wait for a head that this many witnesses have cosigned"
+        "witnesses",
+        0,
+        MAX_WITNESSES,
+        0,
+        "Wait for a head that this many witnesses have cosigned. After `timeout_ms`, the response"
+        " is 503 `not-witnessed`",
     ),
     TextParam("witness_ids", "Count only these witnesses: key ids in hex, separated by commas"),
 )

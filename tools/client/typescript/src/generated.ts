@@ -28,7 +28,7 @@ export interface Account {
   frozen?: "debits" | "all" | null;
   /** A JSON object, or null */
   metadata?: unknown;
-  /** The name of the token that sent the request. Only chain format 4 records it, and scoped tokens never receive it */
+  /** The name of the token that sent the request. It is recorded from chain format 4 on, and scoped tokens never receive it */
   author?: string;
 }
 
@@ -155,7 +155,7 @@ export interface ChangedAccount {
   frozen?: "debits" | "all" | null;
   /** A JSON object, or null */
   metadata?: unknown;
-  /** The name of the token that sent the request. Only chain format 4 records it, and scoped tokens never receive it */
+  /** The name of the token that sent the request. It is recorded from chain format 4 on, and scoped tokens never receive it */
   author?: string;
   id: string;
   kind: "open" | "update";
@@ -217,7 +217,7 @@ export interface Entry {
   counterparties: string[];
   /** The public keys that signed the request */
   signers?: string[];
-  /** The name of the token that sent the request. Only chain format 4 records it, and scoped tokens never receive it */
+  /** The name of the token that sent the request. It is recorded from chain format 4 on, and scoped tokens never receive it */
   author?: string | null;
   /** debits, all or none, if an update has set `frozen` */
   freeze?: string;
@@ -297,7 +297,7 @@ export interface GroupMember {
   /** The account of `open` and `update` */
   account: string | null;
   transfer: Transfer | null;
-  /** The name of the token that sent the request. Only chain format 4 records it, and scoped tokens never receive it */
+  /** The name of the token that sent the request. It is recorded from chain format 4 on, and scoped tokens never receive it */
   author?: string | null;
 }
 
@@ -322,7 +322,7 @@ export interface HistoryItem {
   payload: unknown;
   /** The public keys that signed. Absent if it is unsigned */
   signers?: string[];
-  /** The name of the token that sent the request. Only chain format 4 records it, and scoped tokens never receive it */
+  /** The name of the token that sent the request. It is recorded from chain format 4 on, and scoped tokens never receive it */
   author?: string | null;
   /** The index of a block. The genesis block is 0 */
   index: number;
@@ -548,7 +548,7 @@ export interface OperationResult {
   block_hash?: string;
   /** RFC 3339, in UTC, with microseconds */
   timestamp?: string;
-  /** The name of the token that sent the request. Only chain format 4 records it, and scoped tokens never receive it */
+  /** The name of the token that sent the request. It is recorded from chain format 4 on, and scoped tokens never receive it */
   author?: string | null;
   /** Why the transfer was declined */
   reason?: "account_closed" | "account_exists" | "account_frozen" | "account_not_empty" | "already_reversed" | "ceiling_exceeded" | "condition_failed" | "currency_mismatch" | "exceeds_hold" | "exceeds_transfer" | "group_declined" | "hold_expired" | "insufficient_funds" | "not_divisible" | "not_held" | "not_reversible" | "overflow" | "period_locked" | "period_not_ended" | "request_expired" | "signature_required" | "too_large" | "too_many_decimals" | "unbounded" | "unknown_account" | "unknown_transfer" | null;
@@ -619,7 +619,7 @@ export interface PeriodLock {
   timestamp: string;
   /** The public keys that signed the request */
   signers?: string[];
-  /** The name of the token that sent the request. Only chain format 4 records it, and scoped tokens never receive it */
+  /** The name of the token that sent the request. It is recorded from chain format 4 on, and scoped tokens never receive it */
   author?: string | null;
   group?: GroupPlace;
 }
@@ -776,7 +776,7 @@ export interface StatementRow {
   counterparties: string[];
   /** The public keys that signed the request */
   signers?: string[];
-  /** The name of the token that sent the request. Only chain format 4 records it, and scoped tokens never receive it */
+  /** The name of the token that sent the request. It is recorded from chain format 4 on, and scoped tokens never receive it */
   author?: string | null;
   /** debits, all or none, if an update has set `frozen` */
   freeze?: string;
@@ -826,7 +826,7 @@ export interface Transfer {
   available?: string | null;
   /** The public keys that signed the request */
   signers?: string[];
-  /** The name of the token that sent the request. Only chain format 4 records it, and scoped tokens never receive it */
+  /** The name of the token that sent the request. It is recorded from chain format 4 on, and scoped tokens never receive it */
   author?: string | null;
   /** The held amounts that became available again */
   released?: Posting[];
