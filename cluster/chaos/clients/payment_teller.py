@@ -204,7 +204,7 @@ class PaymentTeller(Teller):
         return [self._forced_capture_of(self._random.choice(holds))]
 
     def _forced_clearing(self) -> list[BankRequest]:
-        """Return a group of a hold, perhaps its end, forced captures and a forced reversal."""
+        """Return a forced group: a hold, perhaps its increase or end, captures and a reversal."""
         random = self._random
         payer, payee, other = random.sample(_EURO_ACCOUNTS, 3)
         legs = [(payer, payee), *random.choice(([], [], [(payer, other)], [(other, payee)]))]
@@ -212,8 +212,12 @@ class PaymentTeller(Teller):
         members = [self._request("transfer", "", fields)]
         hold = _Original(members[0].id, legs, is_hold=True)
         self._remember(hold.id, legs, is_hold=True)
-        if ending := random.choice(("", "", "void", "capture")):
-            members.append(self._request(ending, str(hold.id), {}))
+        action = random.choice(("", "increase", "void", "capture"))
+        if action == "increase":
+            added = {"postings": self._lines(legs), "force": True}
+            members.append(self._request(action, str(hold.id), added))
+        elif action:
+            members.append(self._request(action, str(hold.id), {}))
         members += [self._forced_capture_of(hold) for _ in range(random.randint(1, 2))]
         if random.getrandbits(1):
             members.append(self._request("reverse", str(members[-1].id), {"force": True}))

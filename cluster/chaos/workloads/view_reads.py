@@ -39,9 +39,7 @@ _FIRST_CLIENT: Final = 920_000
 _LINE_BLOCKS: Final = 500
 _PAGE_ROWS: Final = 500
 _ACCOUNT: Final = "account version currency balance held available floor ceiling closed frozen"
-_STATEMENT_ROW: Final = (
-    "index kind date version amount currency balance held status ended_by"
-)
+_STATEMENT_ROW: Final = "index kind date version amount currency balance held status ended_by"
 _TOTALS: Final = "opening_balance opening_held closing_balance closing_held"
 _ENTRIES: Final = """
     SELECT block_index AS index, id, account, version, date, amount, currency, balance, held

@@ -43,7 +43,7 @@ class AuthorsBank(Bank):
             chain_format=4,
             authors=author and dict.fromkeys(map(transaction_id, requests), author),
         )
-        builder.expire(due_holds, None)
+        builder.expire(due_holds)
         return builder.finish()
 
     def decide_as(self, author, **requests):
