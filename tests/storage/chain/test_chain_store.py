@@ -114,7 +114,7 @@ def test_another_format_version_is_refused_in_one_line(stored, path):
         content = (path / "data.mdb").read_bytes()
         with pytest.raises(FormatVersionError) as caught:
             open_store(path, genesis=stored[0])
-        told = f"{path}: has format version {version}, but this release reads 4{advice}"
+        told = f"{path}: has format version {version}, but this release reads 5{advice}"
         assert told == str(caught.value)
         assert content == (path / "data.mdb").read_bytes()
 
