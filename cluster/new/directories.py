@@ -5,7 +5,7 @@
       authority.key         signs the node certificates; absent with an external CA
       recovery.key          continues the ledger from a backup; to be moved offline
       ca.crt                the CA certificate that clients trust
-      administrator.token   grants all rights
+      administrator.token   grants all rights except `force`
       .gitignore            keeps the whole directory out of git
       client.sh             sets the environment for `bitnexus` commands
       access.toml, genesis.json

@@ -24,6 +24,7 @@ from bitnexus.node.protocol.account_types import (
 )
 from bitnexus.node.protocol.input.account_requests import FOLLOW_UP_SHAPES
 from bitnexus.node.protocol.input.operation_lists import MEMBER_SHAPES
+from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.shapes import BatchEntry, FilteredBlock, Problem
 from bitnexus.node.protocol.token_types import TOKEN_REFUSALS
 
@@ -210,7 +211,10 @@ def _operation(route: Route, schemas: dict[type, dict[str, Any]]) -> dict[str, A
             headers = operation["responses"][status].setdefault("headers", {})
             headers |= {name: {"$ref": f"#/components/headers/{name}"} for name in _ROUTING_HEADERS}
         rights = " or ".join(f"`{right}`" for right in sorted(route.needs))
-        operation["description"] = f"A token needs the right {rights}."
+        is_any = route.needs == frozenset(Right)
+        operation["description"] = (
+            "Any token is sufficient." if is_any else f"A token needs the right {rights}."
+        )
     if note := ROUTE_NOTES.get(route.operation_id):
         access = operation.get("description", "No token is needed.")
         operation["description"] = f"{access}\n\n{note}"
