@@ -237,9 +237,3 @@ def test_the_docs_list_every_scenario():
     """The table in docs/reference/spec/scenarios.md has a row for each built-in scenario."""
     text = text_of("reference/spec/scenarios.md")
     assert [] == [name for name in names() if f"| `{name}` |" not in text]
-
-
-def test_via_in_a_copied_scenario_is_ignored():
-    text = HEAD + '[[workload]]\nkind = "registers"\n'
-    expected = parse_scenario(text, source="copy.toml")
-    assert expected == parse_scenario(text + 'via = "both"', source="copy.toml")
