@@ -141,8 +141,6 @@ class _Reader:
             repeats_closing_day=is_previous and not start,
             last_day=stated_day(last or _text(statement, "FrToDt/ToDtTm")),
             sequence=(sequence_number(_text(statement, "ElctrncSeqNb")), page),
-            is_first_page=page <= 1,
-            is_last_page=is_last,
         )
 
 

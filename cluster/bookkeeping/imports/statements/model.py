@@ -47,8 +47,6 @@ class BankStatement(NamedTuple):
     last_day: str = ""
     sequence: tuple[int, int] = (0, 0)
     """The numbers of the statement and of its page."""
-    is_first_page: bool = True
-    is_last_page: bool = True
     repeats_closing_day: bool = False
     """Whether `first_day` is the closing date of the previous statement."""
 

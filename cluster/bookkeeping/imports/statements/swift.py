@@ -23,7 +23,7 @@ from bitnexus.cluster.bookkeeping.imports.statements.model import (
     usable_id,
 )
 
-_TAG: Final = re.compile(r"(?:\{.*\{4:|[\x01\x03]*):(2[0158]|6[01245]|86|13|34|90|NS)([A-Z]?):")
+_TAG: Final = re.compile(r"(?:\{.*\{4:|[\x01\x03]*):(2[0158]|6[01245]|86|13|34|90|NS)[A-Z]?:")
 _TRAILER: Final = re.compile(r"-(?:\}.*|\x03|X{3})?\s*")
 _BALANCE: Final = re.compile(r"([CD])([0-9]{6})([A-Z]{3}|)(.*)")
 _SPACED_TYPE: Final = re.compile(r"^([0-9 ]{6,10}[A-Z]{1,3}[0-9,]+) +(?=[NFS])")
@@ -49,8 +49,6 @@ class _Field(NamedTuple):
     line: int
     tag: str
     lines: list[str]
-    is_intermediate: bool
-    """Whether the field is a balance between two pages, :60M: or :62M:."""
 
 
 def read_mt940(text: str) -> list[BankStatement]:
@@ -79,14 +77,12 @@ def read_mt940(text: str) -> list[BankStatement]:
                     repeats_closing_day=True,
                     last_day=_closing_day(fields, at),
                     sequence=sequence,
-                    is_first_page=not field.is_intermediate,
                 )
             elif field.tag == "61":
                 current = _opened(current)
                 current.entries.append(_entry(field, _details(fields, at + 1), current))
             elif field.tag == "62":
-                closed = _closed(_opened(current), value)
-                statements.append(closed._replace(is_last_page=not field.is_intermediate))
+                statements.append(_closed(_opened(current), value))
                 current = None
         except TableError as error:
             raise TableError(f"line {field.line}: {error}") from error
@@ -104,7 +100,7 @@ def _fields(text: str) -> Iterator[_Field]:
             yield field
             field = None
         if found:
-            field = _Field(number, found[1], [line[found.end() :]], found[2] == "M")
+            field = _Field(number, found[1], [line[found.end() :]])
         elif field is not None and line.strip():
             field.lines.append(line)
     if field is not None:
