@@ -196,7 +196,7 @@ PLANTED = [
         "node/ may not import bitnexus.cluster.local.supervisor",
     ),
     ("storage/a.py", "def f():\n    from bitnexus.node import config", "import bitnexus.node"),
-    ("cluster/a.py", "from tools.sample import x", "cluster/ may not import tools.sample"),
+    ("cluster/a.py", "from tools.check import x", "cluster/ may not import tools.check"),
     ("consensus/a/b.py", "from ..storage import x", None),
     ("node/api/routes.py", "import tests.house_rules", "node/ may not import tests.house_rules"),
     ("storage/a.py", "from bitnexus import node", "storage/ may not import bitnexus"),

@@ -1,1 +1,1 @@
-"""Developer tools: environment setup, checks and sample data. The product does not import them."""
+"""Developer tools: environment setup, checks and benchmarks. The product does not import them."""

@@ -8,6 +8,7 @@ import asyncio
 import uuid
 from collections import defaultdict
 from contextlib import closing
+from random import Random
 
 import pytest
 
@@ -20,7 +21,6 @@ from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.shapes import NewTransaction
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
-from tools.sample import transactions as sample_transactions
 
 COUNT = 20_000
 SEED = 20_000
@@ -28,21 +28,26 @@ BATCH = 50
 SENDERS = 9
 RETRIED = 40
 DEADLINE_S = 60.0
+USERS = ("account", "кошелёк", "口座", "compte-d'épargne", "💼", "Spar+Giro 100%")
+MEMOS = ("Rent", "Cafe\u0301", "تحويل شهري", 'say "cheese" \\', "two\nlines\t", "家賃🎉" * 400)
+
+
+def transactions(random):
+    """Yields records with a few busy users, names that a URL must escape, and varied sizes."""
+    for _ in range(COUNT):
+        yield NewTransaction(
+            id=uuid.UUID(int=random.getrandbits(128), version=4),
+            user_id=f"{random.choice(USERS)}-{int(300 ** random.random())}",
+            kind="deposit",
+            payload={"amount": str(random.getrandbits(60)), "memo": random.choice(MEMOS)},
+        )
 
 
 class Workload:
     """The sent transactions and their receipts, with an event that is set halfway."""
 
     def __init__(self):
-        self.sent = {
-            str(one["id"]): NewTransaction(
-                id=uuid.UUID(one["id"]),
-                user_id=one["user_id"],
-                kind=one["kind"],
-                payload=one["payload"],
-            )
-            for one in sample_transactions(COUNT, SEED)
-        }
+        self.sent = {str(new.id): new for new in transactions(Random(SEED))}
         self.receipts = {}
         self.half_way = asyncio.Event()
         self._batches = self._make_batches()
