@@ -34,14 +34,15 @@ _COMMON: Final = 3
 """The type of a keyword argument that this many methods of `Ledger` share is stated once."""
 _NAME: Final = re.compile(r"(?<![\w.'])[A-Z]\w+")
 """Matches a name in an annotation that can be a type alias."""
-_NOT_JSON: Final = re.compile("Decimal|UUID|UnsetType|bytes|tuple")
+_NOT_JSON: Final = re.compile("Decimal|Path|UUID|UnsetType|bytes|tuple")
 """Matches a field's type that does not follow from the field's schema."""
 _FIELD_PAGES: Final = {
     "NewTransfer": "routes.md#newtransfer",
-    "NodeConfig": "configuration.md#node-settings",
     "OperationResult": "routes.md#operationresult",
 }
 """Other pages that describe the fields of a class, with some differences in their names."""
+_UNLISTED_CONSTRUCTORS: Final = {"AsyncOperations", "Ledger", "NestedGroup", "Operations"}
+"""`Ledger` has the arguments of `LedgerClient`, and only clients construct the other classes."""
 _NODE_MEMBERS: Final = (
     "administration alarms applied_index atomic batch block capture chain_format cluster_id "
     "commit_index config failed history incarnations increase lock_period open_account "
@@ -125,13 +126,21 @@ def _class_and_fields(kind: type, schema: Mapping[str, Any]) -> Iterator[str]:
     if names and names == schema.get("properties", {}).keys():
         yield f"See the [schema](routes.md#{kind.__name__.lower()})."
         yield _base(kind)
-        fields = {name: (hint, "") for name, (hint, _) in fields.items() if _NOT_JSON.search(hint)}
+        fields = _unlike_json(fields)
+    elif kind is bitnexus.NodeConfig:
+        yield from _class(kind)
+        yield "It has the [node settings](configuration.md#node-settings), some with these types:"
+        fields = _unlike_json(fields)
     else:
         yield from _class(kind)
         if link := _FIELD_PAGES.get(kind.__name__):
             yield f"Fields ([descriptions]({link})):"
             fields = {name: (hint, "") for name, (hint, _) in fields.items()}
     yield _attributes(kind, fields)
+
+
+def _unlike_json(fields: Fields) -> Fields:
+    return {name: (hint, "") for name, (hint, _) in fields.items() if _NOT_JSON.search(hint)}
 
 
 def _base(kind: type) -> str:
@@ -144,7 +153,8 @@ def _class(kind: type) -> Iterator[str]:
     """Yield a class's constructor, docstring and base class."""
     own = _own_classes(kind)
     constructor = next((vars(one)["__init__"] for one in own if "__init__" in vars(one)), None)
-    if inspect.isfunction(constructor) and _is_handwritten(constructor):
+    is_listed = kind.__name__ not in _UNLISTED_CONSTRUCTORS
+    if is_listed and inspect.isfunction(constructor) and _is_handwritten(constructor):
         yield _signature(kind.__name__, constructor, "", {})
         yield from (_doc(kind.__doc__), _doc(constructor.__doc__))
     else:

@@ -49,7 +49,7 @@ ROUTE_NOTES: Final = {
     ),
     "findTransfers": (
         "One request examines about 4,000 transfers, including transfers outside the token's scope."
-        " An empty page means that there are no more matches only if `next` is null."
+        " A page can be empty although `next` is set."
     ),
     "readTrialBalance": (
         "`sums` covers one page, so add up the pages. A page of past balances omits accounts that"
