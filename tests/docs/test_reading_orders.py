@@ -9,7 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.node.books_thread import _serve
+from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
+from bitnexus.node.protocol.rights import Right
+from tests.node.books_stage import served_books
+from tests.node.books_thread import Served
+from tests.support.loop_thread import LoopThread
 from tests.support.manual import code_blocks, text_of, write_files
 
 SECTIONS = {
@@ -33,7 +37,11 @@ NOT_RUN = {
 
 @pytest.fixture
 def served(tmp_path_factory):
-    yield from _serve(tmp_path_factory)
+    """Yield a node like that of `bitnexus up`, with the newest format and every right."""
+    directory, clients = tmp_path_factory.mktemp("books"), {"admin": (frozenset(Right), ())}
+    books = served_books(directory, clients, size=1, initial_chain_format=MAX_CHAIN_FORMAT)
+    with LoopThread() as thread:
+        yield Served(thread.enter(books))
 
 
 def read(name):
