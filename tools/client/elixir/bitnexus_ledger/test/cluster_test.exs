@@ -85,9 +85,15 @@ defmodule BitNexusLedger.ClusterTest do
   test "every kind of payment can be forced", %{user: user} do
     debit = [from: user, to: :bank, amount: "5.00", currency: :EUR, force: true]
     assert {:ok, %{"forced" => true, "id" => paid}} = BitNexusLedger.transfer(debit)
-    assert {:ok, %{"forced" => true, "id" => hold}} = BitNexusLedger.transfer([hold_s: 600] ++ debit)
+
+    assert {:ok, %{"forced" => true, "id" => hold}} =
+             BitNexusLedger.transfer([hold_s: 600] ++ debit)
+
     part = [amount: "20.00", force: true]
-    assert {:ok, %{"forced" => true}} = BitNexusLedger.write(["transfers", hold, "increase"], part)
+
+    assert {:ok, %{"forced" => true}} =
+             BitNexusLedger.write(["transfers", hold, "increase"], part)
+
     assert {:ok, void} = BitNexusLedger.void(hold, [])
     refute is_map_key(void, "forced")
     assert {:ok, %{"forced" => true}} = BitNexusLedger.capture(hold, part)
