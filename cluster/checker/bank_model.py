@@ -337,7 +337,8 @@ class Bank:
         effect = Effect()
         part = self._forced_part(request, hold, effect)
         is_covered = all(abs(part[name]) <= abs(hold.remaining.get(name, ZERO)) for name in part)
-        if part != hold.remaining and not (is_covered and len(hold.signs) == PAIR):
+        is_late = self.now_us >= (hold.deadline_us or 0)
+        if is_late or (part != hold.remaining and not (is_covered and len(hold.signs) == PAIR)):
             for name in _payers(hold):
                 effect.reasons |= _unauthorized(request, self.accounts[name])
         reserved = _debits(hold.remaining)

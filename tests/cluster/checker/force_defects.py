@@ -110,6 +110,10 @@ def always_needs_signatures(right, operation, books, *rest):
     return results
 
 
+def ignores_the_time(right, operation, books, _now_us, *rest):
+    return right(operation, books, 0, *rest)
+
+
 def ignores_final(right, operation, *rest):
     return right(with_options(operation, final=True), *rest)
 

@@ -25,10 +25,11 @@ from bitnexus.consensus.block import (
 )
 from bitnexus.consensus.decisions import is_decision
 from bitnexus.node.protocol.input.operations import open_operation
-from tests.cluster.checker.force_defects import FORCE_DEFECTS
+from tests.cluster.checker.force_defects import FORCE_DEFECTS, ignores_the_time, in_forced
 from tests.cluster.checker.forced_requests import forced_request
 from tests.cluster.simulation.defects import planted
 from tests.consensus.accounts.memory_books import MemoryBooks
+from tests.consensus.accounts.payment_tables import requests_of
 
 ACTIONS = {"open", "update", "transfer", "capture", "void", "expire", "reverse", "condition"}
 ACTIONS |= {"increase", "lock_period"}
@@ -245,6 +246,20 @@ def test_random_requests_expose_a_defect_of_forced_operations(name):
             if any(re.search(found_by, breach.detail) for breach in breaches):
                 return
     pytest.fail("no seed exposes the defect")
+
+
+def test_the_model_exposes_an_unsigned_capture_between_the_deadline_and_the_expiry():
+    def breaches():
+        run = Comparison()
+        run.books.chain_format = 5
+        rows = "open ada", "open shop", "h: post ada=-1 shop=1 hold_s=1 force=yes"
+        for row in (*rows, "update ada keys=a", "capture h amount=1 force=yes at=1"):
+            run.seal(requests_of(run.books, row))
+        return [breach.detail for breach in run.tally.breaches]
+
+    assert [] == breaches()
+    with planted(in_forced("capture", ignores_the_time)):
+        assert "is accepted, but the model gives ['signature_required']" in breaches()[0]
 
 
 DEPOSIT, PAYMENT = UUID(int=1), UUID(int=2)

@@ -157,9 +157,16 @@ TABLES = {
         increase h amount=1 force=yes       | signature_required |
         capture h amount=10.01 force=yes    | signature_required |
         capture h amount=4 final=no force=yes | accepted | ada 97.00/6.00, shop 4.00 [held]
-        capture h amount=6 at=9 force=yes   | accepted | ada 91.00, shop 10.00 [captured]
+        capture h amount=6 at=8 force=yes   | accepted | ada 91.00, shop 10.00 [captured]
         capture h amount=1 force=yes        | signature_required |
         capture h amount=1 force=yes by=a   | accepted | ada 90.00, shop 11.00 [captured]
+    """,
+    "the signature of a hold ends at the deadline, even before the expiry is recorded": """
+        update ada keys=a                   | accepted | ada 100.00
+        h: post ada=-10 shop=10 hold_s=9 by=a | accepted | ada 100.00/10.00
+        capture h amount=10 at=9 force=yes  | signature_required |
+        capture h amount=4 at=9 force=yes   | signature_required |
+        capture h amount=4 at=9 force=yes by=a | accepted | ada 96.00, shop 4.00 [captured]
     """,
     "a payee cannot divide a signed hold with force": """
         update ada keys=a                   | accepted | ada 100.00
