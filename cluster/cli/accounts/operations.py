@@ -173,8 +173,7 @@ def _row(result: AnyResult | LedgerClientError) -> tuple[str, str, str, str]:
     moved = ", ".join(f"{one.account} {one.amount:f} {one.currency}" for one in result.postings)
     detail = (getattr(result, "detail", None) or moved).removeprefix("declined: ")
     detail = with_available(detail, result.available)
-    is_forced = isinstance(result, Transfer) and result.forced
-    status = f"{result.status}, forced" if is_forced else result.status
+    status = f"{result.status}, forced" if result.forced else result.status
     return result.id, result.kind, status, detail
 
 

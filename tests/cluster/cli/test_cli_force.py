@@ -45,6 +45,21 @@ def test_each_command_is_declined_without_force_and_accepted_with_it(served, com
     command(f"transfer {ada}:stay --force", ExitCode.USAGE)
 
 
+@pytest.mark.parametrize("option", ["", "--dry-run"])
+def test_a_file_of_operations_marks_only_its_forced_operation(served, command, tmp_path, option):
+    _, ada, shop = served.open()
+    payment = {"from": ada, "to": shop, "currency": "EUR"}
+    operations = [
+        {"transfer": payment | {"id": f"{ada}:1", "amount": "1"}},
+        {"transfer": payment | {"id": f"{ada}:2", "amount": "500", "force": True}},
+    ]
+    file = tmp_path / "operations.json"
+    file.write_text(json.dumps({"atomic": True, "operations": operations}))
+    command(f"operations {file} {option}", ExitCode.NOT_ALLOWED)
+    shown = command(f"operations {file} {option}", token="forcer").stdout
+    assert ["posted", "posted, forced"] == re.findall(r"posted(?:, forced)?", shown)
+
+
 def test_statements_journals_and_proofs_mark_only_the_forced_transfer(
     served, command, verify, tmp_path
 ):
