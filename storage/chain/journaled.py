@@ -100,8 +100,9 @@ class JournaledEnvironment(Environment):
         try:
             self.stop_journal()
         except NoSpaceError:
+            assert self._journal is not None
             try:
-                self.sync()
+                self._journal.repeat_last_record(self._file)
             except OSError as error:
                 raise StorageFailedError(self.path, error) from error
 

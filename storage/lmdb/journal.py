@@ -144,6 +144,17 @@ class Journal:
         self._end = end
         return True
 
+    def repeat_last_record(self, file: int) -> None:
+        """Write and sync the last record again.
+
+        If its first sync has failed, Linux still serves its pages, but a later sync skips them.
+        """
+        if self._end > FIRST_PAIR and (last := self._read_page(self._end - 1)):
+            size_bytes = (last.end - last.first) * self._pair_bytes
+            pages = self._read_exactly(size_bytes, self._offset_of(last.first))
+            self._write(file, last.first, pages)
+        os.fdatasync(file)
+
     def _write(self, file: int, pair: int, pages: bytes) -> None:
         """Overwrite pages, unless a damaged free list has given one of them to LMDB."""
         offset = self._offset_of(pair)

@@ -11,6 +11,7 @@ import pytest
 from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.journaled import START_AFTER, JournaledEnvironment
 from bitnexus.storage.chain.salvage import DurableStateLostError, Salvage
+from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import (
     DamagedStoreError,
     NoSpaceError,
@@ -265,6 +266,39 @@ def test_a_failed_sync_is_never_retried(store, path, author, monkeypatch):
         append(store, block)
     store.close()
     assert last_commit(path) == commit
+
+
+def test_a_start_on_a_full_disk_writes_a_record_whose_sync_has_failed(
+    store, path, author, monkeypatch
+):
+    """Linux keeps such pages readable, but marks them clean, so a later sync skips them."""
+    disk = bytearray((path / "data.mdb").read_bytes())
+    dirty = []
+    pwrite = os.pwrite
+
+    def write(file, data, offset):
+        dirty.append((slice(offset, offset + len(data)), data))
+        return pwrite(file, data, offset)
+
+    def sync(_file):
+        for span, data in dirty:
+            disk[span] = data
+
+    def fail(_file):
+        dirty.clear()
+        raise OSError("No space left on device")
+
+    monkeypatch.setattr(os, "pwrite", write)
+    monkeypatch.setattr(os, "fdatasync", fail)
+    with pytest.raises(StorageFailedError):
+        append(store, *author.blocks(1, memo="m" * 3 * PAGE_BYTES))
+    store.close()
+    monkeypatch.setattr(os, "fdatasync", sync)
+    with closing(ChainStore.open(path, max_map_bytes=1)) as started:
+        assert started.last_index == author.tip.index
+    overwrite(path, 0, disk)
+    with closing(open_store(path, readonly=True)) as after_the_cut:
+        assert after_the_cut.last_index == author.tip.index
 
 
 @pytest.mark.parametrize("is_planted", [False, True])
