@@ -4,11 +4,15 @@ import asyncio
 import errno
 import os
 import threading
+from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 from structlog.testing import capture_logs
 
+from bitnexus.consensus.ready import Save
 from bitnexus.node.config import NODE_FILE, NodeConfig, dump_toml
+from bitnexus.node.runtime.disk import writer
 from bitnexus.node.runtime.disk.writer import WriterThread
 from bitnexus.node.runtime.monitors import disk_space
 from bitnexus.node.runtime.monitors.disk_probe import sync_time_us
@@ -18,11 +22,13 @@ from bitnexus.node.runtime.monitors.disk_space import (
     ChainDiskSpace,
     DiskSpaceMonitor,
 )
+from bitnexus.storage.chain.journaled import SMALL_BYTES, START_AFTER
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import NoSpaceError
-from bitnexus.storage.lmdb.environment import Room
+from bitnexus.storage.lmdb.environment import Environment, Room
 from tests.storage.builders import Author
+from tests.storage.chain_folder import append, open_store
 
 MIB = 1 << 20
 
@@ -63,6 +69,27 @@ async def test_repair_on_a_full_disk_does_not_stop_the_node(tmp_path):
     index, shortage = await asyncio.wait_for(told, 10)
     assert (0, tmp_path) == (index, shortage.path)
     await saver.close()
+
+
+def test_the_wait_of_a_save_does_not_depend_on_its_number_of_syncs(tmp_path, monkeypatch):
+    """Members compare these waits for SLOWDISK, although only some of them may use the journal."""
+    syncs = []
+    commit = Environment._commit
+    clock = SimpleNamespace(monotonic=lambda: sum(syncs) / 16, process_time=lambda: 0)
+    monkeypatch.setattr(writer, "time", clock)
+    monkeypatch.setattr(os, "fdatasync", lambda _file: syncs.append(1))
+    monkeypatch.setattr(Environment, "_commit", lambda *given: syncs.append(2) or commit(*given))
+    author = Author()
+    with closing(open_store(tmp_path / "chain", genesis=author.genesis)) as chain:
+        for block in author.blocks(START_AFTER + 1):
+            append(chain, block)
+        syncs.clear()
+        callbacks = ("on_saved", "on_refused", "on_repaired", "on_unrepaired", "on_failure")
+        saver = WriterThread(chain, **dict.fromkeys(callbacks, pytest.fail))
+        for memo in ("small", "m" * SMALL_BYTES, "small"):
+            saver._carry_out(Save(chain.hard_state, None, tuple(author.blocks(1, memo=memo))))
+        assert syncs == [1, 2, 1]
+    assert list(saver.waits_s) == [2 / 16] * 3
 
 
 def small_chain(folder):
