@@ -190,8 +190,9 @@ class SavedBlocks:
         self._chain = chain
 
     async def committed_blocks(self, first: int, max_bytes: int) -> Sequence[Block]:
-        """Return saved blocks from `first`. Callers request only blocks that are committed."""
-        return self._chain.blocks(first, max_blocks=_READ_BLOCKS, max_bytes=max_bytes)
+        """Return saved blocks from `first`. Raises BlockNotFoundError if the chain lacks them."""
+        blocks = self._chain.blocks(first, max_blocks=_READ_BLOCKS, max_bytes=max_bytes)
+        return blocks or [self._chain.block(first)]
 
 
 async def compare(

@@ -204,6 +204,23 @@ def test_damaged_transactions_are_reported_as_a_different_chain(tmp_path):
     assert breach.startswith("the chain of node2 cannot be read: block 2 is damaged")
 
 
+@pytest.mark.asyncio
+async def test_a_chain_that_lacks_blocks_of_postgresql_is_reported(tmp_path, monkeypatch):
+    async def read_beyond(_store, chain, *, through, **_options):
+        assert await chain.committed_blocks(through, 1)
+
+    monkeypatch.setattr(ending, "compare", read_beyond)
+    monkeypatch.setattr(ending.CheckpointStore, "connect", AsyncMock())
+    open_store(tmp_path / CHAIN_DIRECTORY, genesis=Author().genesis).close()
+    site = SimpleNamespace(dsn="unused", nodes={"node1": SimpleNamespace(data_dir=tmp_path)})
+    with HistoryWriter(tmp_path / "history.jsonl", HEADER) as writer:
+        journal = Journal(writer)
+        await ending.dump_postgres(FaultContext(site, TickingObserver(), journal), 1)
+
+    (breach,) = journal.breaches
+    assert breach.startswith("cannot compare PostgreSQL with the chain: there is no block 1")
+
+
 @pytest.mark.parametrize(
     "line",
     [
