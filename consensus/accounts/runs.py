@@ -104,9 +104,11 @@ class _Checked:
 def _check_run(operations: Sequence[Operation], size_bytes: int, chain_format: int) -> None:
     """Raise InvalidTransactionError unless these valid operations can be decided together."""
     check_group(operations, size_bytes)
-    if chain_format < MAX_CHAIN_FORMAT and max(map(required_format, operations)) > chain_format:
-        detail = f"needs a newer chain format than {chain_format}"
-        raise InvalidTransactionError("operation", detail)
+    if chain_format < MAX_CHAIN_FORMAT:
+        for operation in operations:
+            if required_format(operation) > chain_format:
+                detail = f"needs a newer chain format than {chain_format}"
+                raise InvalidTransactionError("operation", detail)
     terms = operations[0].terms
     if type(terms) is Expire and terms.date and chain_format >= PAYMENTS_FORMAT:
         raise InvalidTransactionError("date", "an expiry has no booking date of its own")

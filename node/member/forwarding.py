@@ -9,7 +9,7 @@ proves this only if that message held the only copy. `PendingSubmissions` theref
 number of each message that is built here, and numbers are unique until the member restarts.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -72,7 +72,7 @@ class Forwarding(Route):
         for transaction_id in transactions:
             self._pending.note_forward(transaction_id, number)
         authors = (batch.author,) if batch.author else ()
-        forward = Forward(number, tuple(transactions.values()), is_ordered=True, authors=authors)
+        forward = Forward(number, _plain(transactions.values()), is_ordered=True, authors=authors)
         self._send(Envelope(self._leader, Channel.BULK, forward))
         return True
 
@@ -118,7 +118,7 @@ class Forwarding(Route):
             return None
         if len(set(authors)) == 1:
             authors = authors[:1] if authors[0] else []
-        return Forward(number, tuple(transactions), authors=tuple(authors), is_resent=is_resent)
+        return Forward(number, _plain(transactions), authors=tuple(authors), is_resent=is_resent)
 
 
 def settle_refusal(pending: PendingSubmissions, refusal: ForwardRefusal) -> None:
@@ -133,3 +133,8 @@ def settle_refusal(pending: PendingSubmissions, refusal: ForwardRefusal) -> None
     for batch in batches:
         # The rest of an ordered batch must not be resent without the refused transactions.
         pending.expire(batch, cause="the leader refused a part of the batch")
+
+
+def _plain(transactions: Iterable[bytes]) -> tuple[bytes, ...]:
+    """Convert each `ValidatedOperation` to `bytes`, because msgspec encodes no subclass."""
+    return tuple(map(bytes, transactions))

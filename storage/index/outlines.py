@@ -45,10 +45,15 @@ class OperationOutline(Outline, array_like=True, gc=False):
     terms: TermsOutline
 
 
-class AccountOutline(msgspec.Struct, array_like=True, gc=False, tag=1):
-    """The leading fields of an `AccountState`."""
+class AccountName(msgspec.Struct, array_like=True, gc=False, tag=1):
+    """The first field of an `AccountState`."""
 
     name: str
+
+
+class AccountOutline(AccountName, array_like=True, gc=False, tag=1):
+    """The leading fields of an `AccountState`."""
+
     currency: str
     decimals: int
     version: int
@@ -57,12 +62,15 @@ class AccountOutline(msgspec.Struct, array_like=True, gc=False, tag=1):
     held: int
 
 
-Part = AccountOutline | StatusChange | DeclineFacts | Amounts | PeriodLock | str
+_Other = StatusChange | DeclineFacts | Amounts | PeriodLock | str
+Part = AccountName | _Other
 """A result, or the author."""
 
 _OUTLINES: Final = msgspec.msgpack.Decoder(list[Outline])
 _OPERATIONS: Final = msgspec.msgpack.Decoder(list[OperationOutline])
-_PARTS: Final = msgspec.msgpack.Decoder(list[Part], strict=False)  # units are decimal text
+_PARTS: Final = msgspec.msgpack.Decoder(list[Part])
+_PARTS_WITH_UNITS: Final = msgspec.msgpack.Decoder(list[AccountOutline | _Other], strict=False)
+"""Without `strict`, the decoder converts decimal text to integers."""
 
 
 def outlines_of(records: Sequence[bytes]) -> list[Outline]:
@@ -71,13 +79,16 @@ def outlines_of(records: Sequence[bytes]) -> list[Outline]:
 
 
 def decision_outlines(
-    decisions: Sequence[bytes],
+    decisions: Sequence[bytes], *, with_units: bool = False
 ) -> Iterator[tuple[OperationOutline, bool, list[Part]]]:
-    """Yield each verified decision's operation, whether it was accepted, and its other parts."""
+    """Yield each verified decision's operation, whether it was accepted, and its other parts.
+
+    An account's state is an `AccountOutline` if `with_units`, and otherwise only an `AccountName`.
+    """
     stored = decode_all_stored(decisions)
     requests = [decision.parts.pop(0)[SALT_BYTES:] for decision in stored]
     encoded = [part[SALT_BYTES:] for decision in stored for part in decision.parts]
-    parts = _PARTS.decode(as_array(encoded))
+    parts: list[Any] = (_PARTS_WITH_UNITS if with_units else _PARTS).decode(as_array(encoded))
     end = 0
     for decision, operation in zip(stored, _OPERATIONS.decode(as_array(requests)), strict=True):
         start = end

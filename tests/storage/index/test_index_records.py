@@ -28,7 +28,7 @@ def test_each_field_of_an_outline_equals_the_field_of_the_decision(seed):
     random = Random(seed)
     body = list(filter(is_decision, decided(make_requests(random), make_books(random))[0]))
     assert body
-    found = outlines.decision_outlines(body)
+    found = outlines.decision_outlines(body, with_units=True)
     for raw, (operation, is_accepted, parts) in zip(body, found, strict=True):
         decision = decode_decision(raw)
         terms = decision.operation.terms
