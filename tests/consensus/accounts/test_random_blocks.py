@@ -1,5 +1,6 @@
 """Leaders and followers agree on random blocks, and followers reject every changed decision."""
 
+from dataclasses import replace
 from random import Random
 
 import msgspec
@@ -16,7 +17,7 @@ from bitnexus.consensus.accounts.operations import (
     scope_of,
 )
 from bitnexus.consensus.accounts.results import states_in
-from bitnexus.consensus.block import InvalidBlockError
+from bitnexus.consensus.block import InvalidBlockError, check_content
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.member.forward_checks import check_request
 from bitnexus.node.protocol.input.operations import open_operation
@@ -69,6 +70,30 @@ def test_a_follower_rejects_any_change_of_a_result(seed):
         if (forged := ENCODER.encode(fields)) != raw:
             with pytest.raises(InvalidBlockError, match=r"results: differ|author: "):
                 check_decisions(block_of([forged], books), books, chain_format=3)
+
+
+@pytest.mark.parametrize(
+    "encode_again",
+    [
+        lambda first, second: [b"\x93\xc5\x00" + first[2:], second],
+        lambda first, second: [first[:-1], first[-1:] + second],
+        lambda first, second: [first + second[:1], second[1:]],
+    ],
+    ids=["wide header", "early boundary", "late boundary"],
+)
+def test_the_same_decisions_in_other_bytes_are_rejected(encode_again):
+    books = with_accounts()
+    block = block_of(books.decide(pay("a", "b"), pay("b", "a")), books)
+    transactions = tuple(encode_again(*block.transactions))
+    with pytest.raises(InvalidBlockError, match="decision"):
+        check_content(replace(block, transactions=transactions, body=ENCODER.encode(transactions)))
+
+
+def test_an_amount_may_be_a_subclass_of_str():
+    class Text(str):
+        __slots__ = ()
+
+    assert pay(amount="5.5", operation_id="a") == pay(amount=Text("5.5"), operation_id="a")
 
 
 def test_a_requested_expiry_is_invalid():
