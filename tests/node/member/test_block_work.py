@@ -4,7 +4,7 @@ from uuid import UUID
 
 import pytest
 
-from bitnexus.consensus.accounts import checks, follow_ups, operations
+from bitnexus.consensus.accounts import checks, follow_ups, operations, rules
 from bitnexus.consensus.accounts.blocks import decide_block
 from bitnexus.consensus.accounts.operations import Expire, Open, encode_operation, scope_of
 from bitnexus.consensus.accounts.results import decisions_in
@@ -16,6 +16,7 @@ from bitnexus.node.protocol.input.operations import (
     open_operation,
     postings_of,
     transfer_operation,
+    update_operation,
 )
 from bitnexus.node.protocol.outcomes import RefusalReason
 from bitnexus.storage.index import recent
@@ -185,6 +186,14 @@ def test_large_metadata_ends_a_block(bank):
     details = {"if_version": {"shop": 1}, "metadata": [[]] * 60_000}
     assert bank.decide(*(pay("bank", "ada", "1", **details) for _ in range(4))) == ["ok"] * 4
     assert [len(block.transactions) for block in blocks_since(bank, before)] == [2, 2]
+
+
+def test_updates_are_decided_in_steps_as_short_as_those_of_transfers(bank, monkeypatch):
+    steps = count_per_step(bank, monkeypatch, rules, "decide")
+    monkeypatch.setattr(books, "DECISIONS_PER_BLOCK", 2_000)
+    updates = [update_operation("ada", floor=-number) for number in range(1_500)]
+    assert bank.decide(*updates) == ["ok"] * 1_500
+    assert 0 < max(steps) <= 1_000
 
 
 def test_signatures_end_a_block(bank, monkeypatch):
