@@ -6,9 +6,10 @@ from random import Random
 import pytest
 
 from bitnexus.consensus.block import encode_transaction
+from bitnexus.node.protocol.input.operations import open_operation
 from bitnexus.storage.index.recent import Place, RecentIndex
 from bitnexus.storage.index.subjects import kind_tag, listings_of
-from tests.consensus.accounts.memory_books import PARENT, SEALER
+from tests.consensus.accounts.memory_books import PARENT, SEALER, MemoryBooks, pay
 from tests.consensus.accounts.random_books import NAMES, decided, make_books, make_requests
 
 
@@ -44,3 +45,21 @@ def test_every_page_equals_a_scan_of_the_window(seed):
         assert sorted(places, reverse=is_down)[:limit] == page
     accounts = sorted({subject for _, subject, _ in rows if subject.startswith("\udcff")})
     assert accounts == recent.users("\udcff", after="", limit=99)
+
+
+@pytest.mark.parametrize(("hold_s", "limit"), [(None, 14_000), (60, 5_000)])
+def test_a_query_decodes_a_bounded_number_of_transfers(monkeypatch, hold_s, limit):
+    """Each limit takes about 35 ms."""
+    books = MemoryBooks()
+    books.follow(books.decide(*(open_operation(name, currency="EUR", floor=None) for name in "ab")))
+    block = books.follow(books.decide(*(pay("a", "b", hold_s=hold_s) for _ in range(500))))
+    random, recent, decoded = Random(1), RecentIndex(), []
+    monkeypatch.setattr(
+        "bitnexus.storage.index.recent.listings_of",
+        lambda raws: decoded.extend(raws) or listings_of([]),
+    )
+    for index in range(1, 50):
+        recent.add(replace(block, index=index), [random.randbytes(16) for _ in range(500)])
+    decoded.clear()
+    recent.users("", after="", limit=1)
+    assert limit / 2 < len(decoded) <= limit
