@@ -319,9 +319,21 @@ class FairSemaphore:
     @asynccontextmanager
     async def take(self, source: str, *, timeout_s: float | None = None) -> AsyncIterator[None]:
         """Hold a slot during the `async with` block. Raises NoSlotError on timeout."""
+        if self._free:  # a slot is free only while no task waits
+            self._free -= 1
+        else:
+            await self._wait(source, timeout_s)
+        began_s = self._clock()
+        try:
+            yield
+        finally:
+            self._queue.charge(source, self._clock() - began_s)
+            self._free += 1
+            self._serve()
+
+    async def _wait(self, source: str, timeout_s: float | None) -> None:
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._queue.put(source, turn)
-        self._serve()
         try:
             async with asyncio.timeout(timeout_s):
                 await turn
@@ -333,13 +345,6 @@ class FairSemaphore:
                 self.refused += 1
                 raise NoSlotError(f"no slot became free within {timeout_s:g} s") from None
             raise
-        began_s = self._clock()
-        try:
-            yield
-        finally:
-            self._queue.charge(source, self._clock() - began_s)
-            self._free += 1
-            self._serve()
 
     def _serve(self) -> None:
         while self._free and self._queue:
