@@ -41,6 +41,8 @@ class BlockCache:
 
     def get(self, index: int, generation: int) -> Block | None:
         """Return the cached block at `index`, or None on a miss or if `generation` is stale."""
+        if index not in self._blocks:  # a miss needs no lock
+            return None
         with self._lock:
             if not self._is_open or generation != self._generation:
                 return None

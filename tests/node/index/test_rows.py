@@ -11,7 +11,7 @@ import pytest
 
 from bitnexus.consensus.block import encode_transaction, transaction_id
 from bitnexus.node.books import queries as reading
-from bitnexus.node.books.disk_waits import DiskWaits
+from bitnexus.node.books.disk_waits import FAST_S, DiskWaits
 from bitnexus.node.books.queries import QueryService, rows_of
 from bitnexus.node.protocol.outcomes import (
     HistoryRow,
@@ -178,7 +178,9 @@ def test_rows_leave_the_event_loop_after_the_first_page_fault(tmp_path, disk, mo
         return SimpleNamespace(ru_majflt=len(on_loop) // 3, ru_inblock=0, ru_nvcsw=0)
 
     monkeypatch.setattr("resource.getrusage", usage)
-    monkeypatch.setattr("bitnexus.node.books.disk_waits.monotonic", lambda: 0)
+    monkeypatch.setattr(
+        "bitnexus.node.books.disk_waits.monotonic", lambda: len(on_loop) * 2 * FAST_S
+    )
     with read_disk(tmp_path, []) as reads:
         monkeypatch.setattr(module, name, observed)
         assert expected_answers(disk) == ask_all(reads, disk)

@@ -2,6 +2,7 @@
 
 from contextlib import closing
 from itertools import pairwise
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given, settings
@@ -142,7 +143,8 @@ def test_the_mac_covers_the_key_and_every_byte_of_a_piece():
     piece = block.body[1:]
 
     def rows(table, piece):
-        return [row_offsets._verified_row(Place(1, at), table, 0, piece) for at in range(2)]
+        environment = SimpleNamespace(read_buffers=lambda _: piece)
+        return [row_offsets.read_row(environment, Place(1, at), table) for at in range(2)]
 
     assert expected_rows(block) == rows(table, piece)
     for offset in range(KEY_BYTES):
