@@ -26,7 +26,7 @@ from bitnexus.consensus.accounts.results import (
 )
 from bitnexus.consensus.block import Block
 from bitnexus.consensus.decisions import decode_stored
-from bitnexus.node.books.account_views import Original, Recorded, is_hold
+from bitnexus.node.books.account_views import Recorded, is_hold
 from bitnexus.node.books.all_follow_ups import AllFollowUps
 from bitnexus.node.books.decision_reads import (
     READ_AHEAD_BYTES,
@@ -144,7 +144,7 @@ class DecisionSet:
         self.rows = rows
         self._reader = reader
         self._left_bytes = READ_AHEAD_BYTES
-        self._by_place: dict[Place, Recorded] = {}
+        self._by_place: dict[tuple[int, int], Recorded] = {}
         self._by_id: dict[bytes, Recorded] = {}
         self._peers: dict[bytes, Sequence[Recorded]] = {}
         """For each decision's id, the decisions that were read with it."""
@@ -193,16 +193,15 @@ class DecisionSet:
         if decision.reason is not None or _source_id(decision) is None:
             return recorded
         source = await self.known_source(decision)
-        if isinstance(decision.operation.terms, Update):
+        if type(decision.operation.terms) is Update:
             return replace(recorded, metadata_source=source.decision)
-        # A reversed capture has a hold.
-        original = await self.with_original(source, texts_only=True, in_page=in_page)
+        if _source_id(source.decision) is not None:  # a reversed capture has a hold
+            source = await self.with_original(source, texts_only=True, in_page=in_page)
         is_needed = in_page or (not texts_only and _ends_transfer(recorded))
-        earlier = await self._follow_up(recorded, _before_capture) if is_needed else None
-        if texts_only:
-            return replace(recorded, original=Original(original.memo, original.reference, None))
-        previous = None if earlier is None else earlier.decision.status_change
-        return replace(recorded, original=Original.of(original, decision, previous))
+        earlier = None
+        if is_needed and _before_capture(recorded):
+            earlier = await self._follow_up(recorded, _before_capture)
+        return recorded.inheriting(source, earlier, texts_only=texts_only)
 
     async def newest_follow_up(
         self, recorded: Recorded, index: int, transfer_of: Callable[[Decision], bytes | None]
@@ -359,32 +358,28 @@ class DecisionSet:
         self._add(found)
 
     def _add(self, peers: Sequence[Recorded]) -> None:
-        for one in peers:
-            self._by_place[place_of(one)] = self._by_id[one.receipt.id] = one
-            self._peers[one.receipt.id] = peers
+        for peer in peers:
+            receipt = peer.receipt
+            self._by_place[receipt.index, receipt.position] = self._by_id[receipt.id] = peer
+            self._peers[receipt.id] = peers
 
 
 def with_known_original(
-    recorded: Recorded, known: Callable[[bytes], Decision | None]
+    recorded: Recorded, known: Callable[[bytes], Decision | None], *, texts_only: bool = False
 ) -> Recorded | None:
-    """Complete an accepted payment as `with_original` does, or return None if that needs a read.
+    """Complete an accepted payment, or return None if that needs `DecisionSet.with_original`.
 
     `known` returns the decision with an id, if it is in memory.
     """
     if (original_id := _source_id(recorded.decision)) is None:
         return recorded
-    if _before_capture(recorded) is not None and _ends_transfer(recorded):
+    if not texts_only and _before_capture(recorded) and _ends_transfer(recorded):
         return None
     if (decision := known(original_id)) is None:
         return None
     # Only the texts and the postings of an original are used, so it needs no receipt of its own.
-    original = Recorded(recorded.receipt, decision, 0)
-    if (hold_id := _source_id(decision)) is not None:  # a reversed capture has a hold
-        if (hold := known(hold_id)) is None:
-            return None
-        held = Recorded(recorded.receipt, hold, 0)
-        original = replace(original, original=Original(held.memo, held.reference, None))
-    return replace(recorded, original=Original.of(original, recorded.decision))
+    original = with_known_original(Recorded(recorded.receipt, decision, 0), known, texts_only=True)
+    return original and recorded.inheriting(original, None, texts_only=texts_only)
 
 
 def changeable_id(decision: Decision) -> bytes | None:
@@ -411,7 +406,7 @@ def _source_id(decision: Decision) -> bytes | None:
 def _before_capture(recorded: Recorded) -> _FollowUps | None:
     """Select the follow-up before an itemized capture, whose remainder the capture may release."""
     terms = recorded.decision.operation.terms
-    if not isinstance(terms, Capture) or recorded.decision.itemized is None:
+    if type(terms) is not Capture or recorded.decision.itemized is None:
         return None
     return _FollowUps(terms.original, Place(0, 0), place_of(recorded))
 

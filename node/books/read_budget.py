@@ -67,7 +67,11 @@ class ReadBudget:
     @property
     def is_spent(self) -> bool:
         """True if the response must not get another item."""
-        return _READ_BYTES.get() > self._end or self._returned_bytes > RETURNED_BYTES
+        return self.is_spent_after(0)
+
+    def is_spent_after(self, size_bytes: int) -> bool:
+        """Return the value that `is_spent` will have after a charge of `size_bytes`."""
+        return _READ_BYTES.get() + size_bytes > self._end or self._returned_bytes > RETURNED_BYTES
 
     @property
     def excess_bytes(self) -> int:
