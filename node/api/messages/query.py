@@ -106,11 +106,11 @@ class Query:
 
     def text(self, name: str) -> str | None:
         """Return the value of a `TextParam`, or None if it was omitted."""
-        return next(iter(self.readings(name)), None)
+        return readings[0] if (readings := self.readings(name)) else None
 
     def literal(self, name: str) -> str | None:
         """Like `text`, but keep each `+`. Use this for values that cannot contain a space."""
-        return next(reversed(self.readings(name)), None)
+        return readings[-1] if (readings := self.readings(name)) else None
 
     def readings(self, name: str) -> tuple[str, ...]:
         """Return `text`, and `literal` if it differs. An omitted parameter has no reading."""
