@@ -39,6 +39,11 @@ DIRECTION: Final = Doubt(
 FIRST_DIRECTION: Final = Doubt(
     f"{DIRECTION.text} In `--closing-balance AMOUNT`, a debt is negative.", Proof.NONE
 )
+SINGLE_BALANCE: Final = Doubt(
+    "One row does not show whether its balance is a debt. Pass the balance as "
+    "`--closing-balance AMOUNT`, in which a debt is negative.",
+    Proof.NONE,
+)
 
 
 def find_doubts(layout: Layout) -> list[Doubt]:

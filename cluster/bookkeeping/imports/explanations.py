@@ -46,8 +46,12 @@ def explain_difference(
     )
     causes = [*explain_signs(layout, rows, period), *_balance_rows(layout, rows, period)]
     single = islice(_single_rows(layout, rows, rounded(excess)), _SHOWN_ROWS)
-    texts = [summary, *(causes or [*single, *others])]
+    # A card's payment often equals its opening debt, and omitting it would hide the missing debt.
+    hints = [*single, *others] if period.opening else [*others, *single]
+    texts = [summary, *(causes or hints)]
     if rounded(reached) == rounded(period.closing.copy_negate()):
+        if layout.options.unsigned == "debit" and layout.options.closing_balance is not None:
+            texts = [summary]  # A card statement prints its debt without a sign.
         texts.append("Only the sign differs. In `--closing-balance AMOUNT`, a debt is negative.")
     return " ".join(texts)
 

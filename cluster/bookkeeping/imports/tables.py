@@ -22,6 +22,7 @@ from bitnexus.cluster.bookkeeping.imports.currency_check import CurrencyCheck
 from bitnexus.cluster.bookkeeping.imports.doubts import (
     DIRECTION,
     FIRST_DIRECTION,
+    SINGLE_BALANCE,
     find_doubts,
     may_show_debts,
 )
@@ -269,6 +270,9 @@ class Table:
             proof = Proof.CLOSING_BALANCE if is_given else Proof.BALANCES
             if is_first and balances.is_single_row and not is_given:
                 proof = Proof.NONE
+                may_be_debt = self.options.unsigned == "debit" and not balances.has_opening
+                if may_be_debt and balances.periods[0].closing:
+                    doubts.append(SINGLE_BALANCE)
             if is_first and may_show_debts(self.layout, balances.periods):
                 doubts = [FIRST_DIRECTION, *(doubt for doubt in doubts if doubt != DIRECTION)]
         elif is_required and not (balances.mismatch or balances.invalid_row):

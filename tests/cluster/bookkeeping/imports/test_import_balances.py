@@ -289,6 +289,24 @@ def test_short_card_statement_is_not_booked_in_reverse(amounts, bank):
     assert -debts[-1] == bank.balance
 
 
+@pytest.mark.parametrize("closing", [345, -345])
+def test_single_charge_needs_the_sign_of_its_balance(closing, bank):
+    text = "Date,Amount,Balance\n2026-03-02,45.00,345.00"
+    options = f"--opening-from {bank.name}:other --unsigned debit"
+    assert "whether its balance is a debt" in bank.refuse(text, options)
+    bank.load(text, f"{options} --closing-balance {closing}")
+    assert closing == bank.balance
+
+
+def test_advice_for_a_card_starts_with_its_likeliest_mistake(bank):
+    text = "Date,Amount\n2026-03-02,245.00\n2026-03-05,-200.00\n2026-03-06,12.00"
+    error = bank.refuse(text, "--unsigned debit --closing-balance 57.00")
+    assert "a debt is negative" in error
+    assert "--unsigned credit" not in error
+    error = bank.refuse(text, "--unsigned debit --closing-balance -257.00")
+    assert error.index("a balance before the first row") < error.index("--skip-rows 3")
+
+
 def test_balance_of_the_account_settles_the_direction(bank):
     assert "`--unsigned credit`" in bank.refuse(CARD, f"--opening-from {bank.name}:other")
     bank.deposit("300.00")
