@@ -25,6 +25,7 @@ class Audit:
         """The lock after and before each reopening, and its lines. No lock is an empty string."""
         self.overdrafts: list[str] = []
         self.changes: list[str] = []
+        self.forced: list[str] = []
         self.unsigned: list[str] = []
         self.issues: defaultdict[str, dict[str, Json]] = defaultdict(dict)
         """The issuances of each token name, by digest."""
@@ -55,6 +56,7 @@ class Audit:
             "Reopened periods": [line for _, _, lines in self.reopenings for line in lines],
             "Accounts opened with a negative floor or no floor": self.overdrafts,
             "Changed controls": self.changes,
+            "Forced operations": self.forced,
             "Entries without an account's threshold": self.unsigned,
             "Token names that were issued twice": [
                 f"{name}: issued in block {issue['index']} by {issue['by']}"
@@ -80,6 +82,8 @@ class Audit:
                 if after < date <= before:
                     lines.append(f"  admitted on {date}: {label}: {', '.join(map(amount, states))}")
                     break
+        if decision["terms"].get("options", {}).get("force"):
+            self.forced.append(f"{label}: {', '.join(map(amount, states))}")
         for state in states:
             self._add_state(state, decision["signers"], label)
 

@@ -202,10 +202,10 @@ def check_administrator(run, served):
     with served.ledger() as ledger:
         ledger.revoke_token("controller")
         served.tokens["impostor"] = ledger.issue_token(
-            "controller", may="pay", all_accounts=True
+            "controller", may=["pay", "force"], all_accounts=True
         ).secret
         with served.ledger("impostor") as impostor:
-            impostor.transfer("income:commission", SELLER, "30", "EUR")
+            impostor.transfer("income:commission", SELLER, "30", "EUR", force=True)
             impostor.reverse(f"{WRITE_OFFS}:goodwill-1")
             impostor.capture(approved_hold(served))
             impostor.void(approved_hold(served))
@@ -239,6 +239,8 @@ def check_administrator(run, served):
         f"  update by admin: threshold of '{SELLER}': None -> 1",
         f"  update by admin: floor of '{SELLER}': 0.00 -> -1.00",
         f"  update by admin: ceiling of '{SELLER}': None -> 9000.00",
+        "Forced operations",
+        f"  transfer by controller: 'income:commission' -30.00 EUR, '{SELLER}' 30.00 EUR",
         "Entries without an account's threshold",
         f"  reverse by controller: '{WRITE_OFFS}' 30.00 EUR, 0 of 2 signatures",
         f"  capture by controller: '{WRITE_OFFS}' -5.00 EUR, 0 of 2 signatures",
