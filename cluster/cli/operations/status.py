@@ -320,7 +320,7 @@ def format_advice(cluster: Cluster) -> str | None:
     ]
     advice = (
         f"`bitnexus cluster upgrade` switches to format {MAX_CHAIN_FORMAT}, "
-        "which records the author of each operation and which version 0.8 cannot open"
+        "which older versions cannot open. First read docs/operate/upgrading.md"
     )
     return f"the chain has format {cluster.chain_format}; {', '.join(older) or advice}"
 
