@@ -188,3 +188,11 @@ def test_the_changes_of_a_block_can_be_read_without_the_rules(books):
 def test_an_id_may_occur_only_once_in_a_block():
     with pytest.raises(InvalidBlockError, match="occurs twice"):
         unique_ids([bytes(16), bytes(16)], 2)
+
+
+def test_a_follow_up_in_the_block_of_its_original_reads_no_earlier_status(books):
+    hold = pay(hold_s=9)
+    books.status_change = pytest.fail
+    decisions = books.decide(hold, follow_up_operation("capture", hold[3:19]))
+    books.follow(decisions)
+    assert [None, None] == [decode_decision(raw).reason for raw in decisions]
