@@ -68,9 +68,9 @@ Part = AccountName | _Other
 
 _OUTLINES: Final = msgspec.msgpack.Decoder(list[Outline])
 _OPERATIONS: Final = msgspec.msgpack.Decoder(list[OperationOutline])
-_PARTS: Final = msgspec.msgpack.Decoder(list[Part])
+_PARTS: Final = msgspec.msgpack.Decoder(list[Part], strict=False)
 _PARTS_WITH_UNITS: Final = msgspec.msgpack.Decoder(list[AccountOutline | _Other], strict=False)
-"""Without `strict`, the decoder converts decimal text to integers."""
+"""Without `strict`, both decoders convert decimal text to integers, like `decode_decision`."""
 
 
 def outlines_of(records: Sequence[bytes]) -> list[Outline]:
