@@ -33,7 +33,6 @@ class Workload(StrEnum):
     ONE_FEE_8 = "payment mix, 8 workers, one fee account"
     ONE_FEE_32 = "payment mix, 32 workers, one fee account"
     ONE_FEE_RATE = "payment mix, 200 per second, one fee account"
-    PAYMENTS_SPREAD = "payment mix, 32 workers, an address per node"
     PAYMENTS_BATCHED = "batched transfers, text ids and a scoped token"
     BALANCES_8 = "balances, 8 workers"
     FOLLOWER_BALANCES_8 = "balances at followers, 8 workers"
@@ -41,17 +40,12 @@ class Workload(StrEnum):
     MANY_BALANCES_8 = "50 balances per call, 8 workers"
     PAGES_8 = "pages of old entries, 8 workers"
     COPY_PAGES_8 = "pages from the copy, 8 workers"
-    PARTITIONED_PAGES_8 = "pages from the copy with 11 partitions, 8 workers"
     APPLICATION = "payments of an application that also reads"
     FOLLOWER_PAGES = "payments of an application that reads pages at followers"
-    LOCAL_PAGES = "payments of an application that reads local pages at followers"
-    COPY_PAGES = "payments of an application that reads pages from the copy"
     FAILOVER = "failover, default timeouts"
 
 
-COPY_WORKLOADS: Final = frozenset(
-    {Workload.COPY_PAGES_8, Workload.PARTITIONED_PAGES_8, Workload.COPY_PAGES}
-)
+COPY_WORKLOADS: Final = frozenset({Workload.COPY_PAGES_8})
 """The workloads that need a PostgreSQL server with TLS, which only `tools.bench` starts."""
 
 

@@ -17,17 +17,14 @@ from bitnexus.cluster.bench.figures import BenchError, Machine, Result, Subject,
 from bitnexus.cluster.bench.loads import LOADS, measure_loads
 from bitnexus.cluster.bench.machine import describe_commit, describe_machine, describe_versions
 from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder
-from bitnexus.cluster.bench.secure_loads import SECURE_LOADS, SPREAD_HOSTS, measure_secure_loads
+from bitnexus.cluster.bench.secure_loads import SECURE_LOADS
 from bitnexus.cluster.bench.stage import options_for, running
 from bitnexus.cluster.bench.wrk import Wrk, find_wrk
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.node import VERSION
 from bitnexus.node.client.errors import LedgerClientError
 
-_ON_THREE_NODES: Final = (
-    *({load} for load in LOADS),
-    set(SECURE_LOADS) - {Workload.PAYMENTS_SPREAD},
-)
+_ON_THREE_NODES: Final = (*({load} for load in LOADS), set(SECURE_LOADS))
 """Workloads that run in this order on one cluster."""
 _EXPECTED: Final = (BenchError, ClusterError, LedgerClientError, OSError, TimeoutError)
 
@@ -42,10 +39,6 @@ async def measure(plan: Plan, *, report: Callable[[str], None]) -> Result:
         part = _only(plan, set().union(*_ON_THREE_NODES))
         await try_part(
             part, partial(_measure_three, directory / "three", part, recorder, wrk), recorder
-        )
-        part = _only(plan, {Workload.PAYMENTS_SPREAD})
-        await try_part(
-            part, partial(_measure_spread, directory / "spread", part, recorder), recorder
         )
         part = _only(plan, {Workload.FAILOVER})
         await try_part(
@@ -102,9 +95,3 @@ async def _measure_three(directory: Path, plan: Plan, recorder: Recorder, wrk: W
         for workloads in _ON_THREE_NODES:
             part = _only(plan, workloads)
             await try_part(part, partial(measure_loads, stage, part, recorder, wrk), recorder)
-
-
-async def _measure_spread(directory: Path, plan: Plan, recorder: Recorder) -> None:
-    options = options_for(directory, nodes=3, python=plan.python, hosts=SPREAD_HOSTS)
-    async with running(options) as stage:
-        await measure_secure_loads({LEDGER: stage}, plan, recorder)

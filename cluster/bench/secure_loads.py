@@ -46,16 +46,12 @@ MIXES: Final = {
 }
 SECURE_LOADS: Final = MIXES | {
     Workload.PAYMENTS_BATCHED: Application(processes=4, batch=BATCH),
-    Workload.PAYMENTS_SPREAD: MIXES[Workload.PAYMENTS_32],
     Workload.FOLLOWER_PAGES: MIXES[Workload.APPLICATION]._replace(at_followers="page"),
-    Workload.LOCAL_PAGES: MIXES[Workload.APPLICATION]._replace(at_followers="page", local="page"),
     Workload.FOLLOWER_BALANCES_8: MIXES[Workload.BALANCES_8]._replace(at_followers="balance"),
-    Workload.LOCAL_BALANCES_8: MIXES[Workload.BALANCES_8]._replace(local="balance"),
+    Workload.LOCAL_BALANCES_8: MIXES[Workload.BALANCES_8]._replace(has_local_balances=True),
 }
 READ_PAGES: Final = frozenset(one for one, mix in SECURE_LOADS.items() if "page" in mix.steps)
 """The workloads that need the dormant wallets."""
-SPREAD_HOSTS: Final = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
-"""Workers spread only over nodes with different addresses, as on separate machines."""
 _SHORT_TURN_S: Final = 0.2
 _LONG_TURN_S: Final = 1.0
 _SHORT_TURNS: Final = {

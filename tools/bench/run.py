@@ -18,22 +18,22 @@ import httpx
 import msgspec
 import psycopg
 
-from bitnexus.cluster.bench.figures import BenchError, Result, Workload
+from bitnexus.cluster.bench.figures import COPY_WORKLOADS, BenchError, Result, Workload
 from bitnexus.cluster.bench.loads import LOADS
 from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder, merge
 from bitnexus.cluster.bench.run import measure as measure_ledger
 from bitnexus.cluster.bench.run import result_of, try_part
 from bitnexus.cluster.bench.secure_loads import SECURE_LOADS, measure_secure_loads
 from bitnexus.cluster.bench.stage import options_for, running
-from tools.bench.copy_reads import COPY_LOADS, measure_copy_reads
+from tools.bench.copy_reads import measure_copy_reads
 from tools.bench.double_entry import DoubleEntry
 from tools.bench.etcd import Etcd
 from tools.bench.store import Store, measure
 
 PEERS: Final[tuple[type[Store], ...]] = (Etcd, DoubleEntry)
 BASELINE: Final = "baseline release"
-PAIRED: Final = frozenset(SECURE_LOADS) - {Workload.PAYMENTS_SPREAD}
-"""The workloads that alternate with a baseline in short turns. Spreading needs a steady load."""
+PAIRED: Final = frozenset(SECURE_LOADS)
+"""The workloads that alternate with a baseline in short turns."""
 IN_TURNS: Final = frozenset({*LOADS, *SECURE_LOADS})
 """The workloads that the ledger and a baseline run in every round. The others run once."""
 STEP_TIMEOUT_S: Final = 900.0
@@ -62,7 +62,7 @@ async def run_all(
             recorder.skip(peer.name, peer.install)
     paired = replace(plan, workloads=ours & PAIRED if baseline else frozenset(), rounds=1)
     ours -= paired.workloads
-    copy_plan = replace(plan, workloads=ours.intersection(COPY_LOADS))
+    copy_plan = replace(plan, workloads=ours & COPY_WORKLOADS)
     for number in range(1, plan.rounds + 1):
         recorder.report = _numbered(report, f"round {number} of {plan.rounds}")
         pair = Recorder(recorder.report)

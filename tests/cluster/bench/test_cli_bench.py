@@ -8,14 +8,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from bitnexus.cluster.bench.figures import Measure, Result, Workload, read_result
+from bitnexus.cluster.bench.figures import COPY_WORKLOADS, Measure, Result, Workload, read_result
 from bitnexus.cluster.bench.loads import LOADS
 from bitnexus.cluster.bench.plan import LEDGER, Plan
 from bitnexus.cluster.bench.run import measure
 from bitnexus.cluster.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.programs import require_program
-from tools.bench.copy_reads import COPY_LOADS
 
 RESULTS = Path(__file__).parents[3] / "tools/bench/results"
 KEPT = sorted(RESULTS.glob("*.json"))
@@ -80,7 +79,7 @@ def test_unknown_workload_is_refused() -> None:
     assert "sequential submits" in refused.error
 
 
-@pytest.mark.parametrize("workload", COPY_LOADS)
+@pytest.mark.parametrize("workload", sorted(COPY_WORKLOADS))
 def test_a_workload_of_the_copy_names_the_program_that_runs_it(workload):
     refused = run("bench", "--only", workload)
 

@@ -80,20 +80,14 @@ def test_a_short_result_fails_the_load(workload, error):
 
 
 @pytest.mark.parametrize(
-    ("workload", "balances", "pages"),
-    [
-        (Workload.APPLICATION, "linearizable", "linearizable"),
-        (Workload.LOCAL_BALANCES_8, "local", "linearizable"),
-        (Workload.LOCAL_PAGES, "linearizable", "local"),
-    ],
+    ("workload", "consistency"),
+    [(Workload.APPLICATION, "linearizable"), (Workload.LOCAL_BALANCES_8, "local")],
 )
-def test_only_the_named_reads_are_local(workload, balances, pages):
-    ledger, reports = Mock(), Mock()
-    reads = payments._Reads(ledger, reports, None, SECURE_LOADS[workload].local)
-    reads.balance(0)
-    reads.page(0)
-    assert balances == ledger.account.call_args.kwargs["consistency"]
-    assert pages == reports.entries_page.call_args.kwargs["consistency"]
+def test_only_local_balances_are_read_locally(workload, consistency):
+    ledger = Mock()
+    is_local = SECURE_LOADS[workload].has_local_balances
+    payments._Reads(ledger, Mock(), None, is_local=is_local).balance(0)
+    assert consistency == ledger.account.call_args.kwargs["consistency"]
 
 
 SCRIPT = """

@@ -11,7 +11,7 @@ import pytest
 
 from bitnexus.cluster.bench import run
 from bitnexus.cluster.bench.connection import Response, make_post, split_response
-from bitnexus.cluster.bench.figures import BenchError, Measure, Workload
+from bitnexus.cluster.bench.figures import COPY_WORKLOADS, BenchError, Measure, Workload
 from bitnexus.cluster.bench.machine import describe_machine, describe_versions, find_file_system
 from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder
 from bitnexus.cluster.bench.processes import (
@@ -27,7 +27,6 @@ from bitnexus.cluster.bench.processes import (
 from bitnexus.cluster.bench.stage import parse_metrics
 from bitnexus.cluster.bench.timings import Timings, percentile, poisson
 from bitnexus.cluster.bench.wrk import find_wrk, parse_output
-from tools.bench.copy_reads import COPY_LOADS
 
 WRK = """\
 Running 1s test @ http://127.0.0.1:36051/
@@ -92,7 +91,7 @@ async def test_workloads_that_need_wrk_are_skipped_with_a_hint(
 
 
 def test_every_workload_is_measured_in_exactly_one_place() -> None:
-    places = [*run._ON_THREE_NODES, {Workload.PAYMENTS_SPREAD, Workload.FAILOVER}, set(COPY_LOADS)]
+    places = [*run._ON_THREE_NODES, {Workload.FAILOVER}, COPY_WORKLOADS]
 
     assert frozenset(Workload) == frozenset().union(*places)
     assert len(Workload) == sum(len(place) for place in places)
