@@ -27,7 +27,7 @@ _LOOKS: Final = {
 }
 _STYLE: Final = (
     "svg{background:#fff;font:12px system-ui,sans-serif}svg text{fill:#222}line{stroke:#ddd}"
-    "path{fill:none;stroke-width:2}.pale{fill-opacity:.4}.shade{fill-opacity:.12;pointer-events:none}"
+    "path{fill:none;stroke-width:2}.shade{fill-opacity:.12;pointer-events:none}"
 ) + "".join(
     f".{look}{{fill:{colour}}}path.{look}{{fill:none;stroke:{colour}}}"
     for looks, colour in _LOOKS.items()

@@ -84,8 +84,6 @@ class Subject(msgspec.Struct, frozen=True):
     version: str
     acknowledgement: str
     """What an acknowledged write means, such as "on the disks of a majority, fsynced"."""
-    is_durable: bool
-    """True if an acknowledged write is on disk on a majority of nodes, as in this ledger."""
 
 
 class BenchError(Exception):

@@ -11,7 +11,6 @@ from bitnexus.cluster.output import print_fields, print_line, print_table
 _SMALL, _LARGE = 10, 1_000
 _LABELS, _VALUES = 420, 90
 """Widths of the label and value columns of a chart."""
-_WEAKER_MARK = "*"
 
 
 def print_result(result: Result) -> None:
@@ -24,7 +23,9 @@ def print_result(result: Result) -> None:
         _print_peers(result)
     if result.subjects:
         print_line("")
-        _print_durability(result)
+    for subject in result.subjects:
+        name = f"{subject.name} {subject.version}"
+        print_line(f"{name} acknowledges a write when it is {subject.acknowledgement}")
     for one in result.skipped:
         print_line(f"not run: {one.what}: {one.why}")
 
@@ -89,7 +90,7 @@ def write_pictures(result: Result, directory: Path) -> list[Path]:
     """Write the chart of the ratios, if the result has any, as SVG. Raises BenchError."""
     if not peers_of(result):
         return []
-    title = "Factor by which this ledger is better (pale: the peer has weaker durability)"
+    title = "Factor by which this ledger is better"
     path = directory / "ratios.svg"
     try:
         directory.mkdir(parents=True, exist_ok=True)
@@ -100,10 +101,9 @@ def write_pictures(result: Result, directory: Path) -> list[Path]:
 
 
 def _print_figures(result: Result) -> None:
-    weak = _weak(result)
     rows = [
         (
-            _marked(figure.subject, weak),
+            figure.subject,
             figure.workload.value,
             figure.measure.value,
             _number(figure.value),
@@ -115,13 +115,12 @@ def _print_figures(result: Result) -> None:
 
 
 def _print_peers(result: Result) -> None:
-    weak = _weak(result)
     rows = [
         (
             one.ours.workload.value,
             one.ours.measure.value,
             _number(one.ours.value),
-            _marked(one.theirs.subject, weak),
+            one.theirs.subject,
             _number(one.theirs.value),
             _number(one.ratio),
             one.theirs.note,
@@ -141,28 +140,8 @@ def _print_peers(result: Result) -> None:
     )
 
 
-def _print_durability(result: Result) -> None:
-    for one in result.subjects:
-        mark = "" if one.is_durable else f"{_WEAKER_MARK} "
-        print_line(
-            f"{mark}{one.name} {one.version} acknowledges a write when it is {one.acknowledgement}"
-        )
-    if _weak(result):
-        print_line(f"{_WEAKER_MARK} marks a store with weaker durability than this ledger.")
-
-
-def _weak(result: Result) -> set[str]:
-    """Return the names of the stores with weaker durability than this ledger."""
-    return {one.name for one in result.subjects if not one.is_durable}
-
-
-def _marked(subject: str, weak: set[str]) -> str:
-    return subject + _WEAKER_MARK * (subject in weak)
-
-
 def _draw_peers(result: Result) -> Chart:
     """Draw bars grouped by workload. They start at 1 and point right if this ledger is better."""
-    weak = _weak(result)
     ratios = [one for one in headlines(peers_of(result)) if 0 < one.ratio < math.inf]
     values = [1, *(one.ratio for one in ratios)]
     chart = Chart(Axis((min(values), max(*values, 1.1)), _LABELS, WIDTH - _VALUES))
@@ -171,7 +150,7 @@ def _draw_peers(result: Result) -> Chart:
         if group != _label(one.ours):
             group = _label(one.ours)
             chart.heading(group)
-        look = ("worse" if one.ratio < 1 else "better") + " pale" * (one.theirs.subject in weak)
+        look = "worse" if one.ratio < 1 else "better"
         chart.lane(one.theirs.subject, [Bar(1, one.ratio, look)], _number(one.ratio))
     return chart
 

@@ -50,9 +50,7 @@ async def measure(plan: Plan, *, report: Callable[[str], None]) -> Result:
 def result_of(plan: Plan, machine: Machine, recorder: Recorder) -> Result:
     """Return the result of a finished run."""
     if any(one.subject == LEDGER for one in recorder.figures):
-        recorder.subjects.append(
-            Subject(LEDGER, VERSION, "on the disks of a majority, fsynced", is_durable=True)
-        )
+        recorder.subjects.append(Subject(LEDGER, VERSION, "on the disks of a majority, fsynced"))
     return Result(
         measured_at=datetime.now(UTC).isoformat(timespec="seconds"),
         commit=describe_commit(),

@@ -107,7 +107,6 @@ class Store(ABC):
             name=cls.name,
             version=cls.version() or "unknown",
             acknowledgement=cls.acknowledgement,
-            is_durable=True,
         )
 
     def processes(self, *names: str) -> list[int]:

@@ -28,7 +28,7 @@ SVG = "{http://www.w3.org/2000/svg}"
 
 
 def result(**changed: object) -> Result:
-    """Return a result with the ledger and a peer that is not durable."""
+    """Return a result with the ledger and a peer."""
     figures = (
         Figure(LEDGER, Workload.SEQUENTIAL, Measure.P50_MS, 2.0),
         Figure(LEDGER, Workload.SINGLE_64, Measure.PER_S, 5_000.0),
@@ -44,8 +44,8 @@ def result(**changed: object) -> Result:
         seconds=5.0,
         rounds=3,
         subjects=(
-            Subject(LEDGER, "0.1.0", "on the disks of a majority", is_durable=True),
-            Subject("peer <1>", "9", "in memory", is_durable=False),
+            Subject(LEDGER, "0.1.0", "on the disks of a majority"),
+            Subject("peer <1>", "9", "in memory"),
         ),
         figures=figures,
         skipped=(Skipped("etcd", "it is not installed"),),
@@ -117,7 +117,7 @@ def test_peers_are_compared_on_shared_workloads() -> None:
 
 
 def test_the_picture_of_ratios_has_one_measure_for_each_workload(tmp_path: Path) -> None:
-    """The rate is preferred, and peers that are not durable are drawn pale."""
+    """The rate is preferred."""
     figures = (
         *result().figures,
         Figure(LEDGER, Workload.SINGLE_64, Measure.P50_MS, 9.0),
@@ -135,7 +135,7 @@ def test_the_picture_of_ratios_has_one_measure_for_each_workload(tmp_path: Path)
     write_pictures(result(figures=figures), tmp_path)
     root = ET.fromstring((tmp_path / "ratios.svg").read_text())  # noqa: S314 - our own text
     looks = [one.get("class") for one in root.iter(f"{SVG}rect")]
-    assert ["better pale", "worse pale", "better"] == looks
+    assert ["better", "worse", "better"] == looks
     assert [
         "sequential submits, p50, ms",
         "peer <1>",
@@ -168,21 +168,9 @@ def test_tables_show_every_part_of_a_result(capsys: pytest.CaptureFixture[str]) 
     print_result(result())
     shown = capsys.readouterr().out
 
-    for words in ("5,000", "1.5", "0.5", "peer <1>*", "* peer <1> 9", "in memory"):
+    for words in ("5,000", "1.5", "0.5", "peer <1> 9", "in memory"):
         assert words in shown, words
     assert "not run: etcd: it is not installed" in shown
-
-
-def test_less_durable_peer_is_marked_even_when_measured_alone(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    """The peer is marked in the figures too, with a note on its acknowledgements."""
-    figures = (Figure("peer <1>", Workload.SINGLE_64, Measure.PER_S, 10_000.0),)
-    print_result(result(figures=figures))
-    shown = capsys.readouterr().out
-
-    assert "peer <1>*" in shown
-    assert "* peer <1> 9 acknowledges a write when it is in memory" in shown
 
 
 def test_comparison_warns_of_different_conditions(capsys: pytest.CaptureFixture[str]) -> None:

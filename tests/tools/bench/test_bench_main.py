@@ -25,7 +25,7 @@ RESULT = Result(
     versions={},
     seconds=1.0,
     rounds=1,
-    subjects=(Subject("etcd", "3", "on the disks of a majority, fsynced", is_durable=True),),
+    subjects=(Subject("etcd", "3", "on the disks of a majority, fsynced"),),
     figures=(
         Figure(LEDGER, Workload.SINGLE_64, Measure.PER_S, 5_000.0),
         Figure("etcd", Workload.SINGLE_64, Measure.PER_S, 4_000.0),

@@ -88,7 +88,7 @@ async def test_rounds_take_turns_and_their_median_counts():
         rate(Workload.SINGLE_64, 2.0),
         rate(Workload.BATCHED, 2_000.0, "COPY"),
     ] == figures
-    assert (Subject("etcd", "1", "on disk", is_durable=True),) == result.subjects
+    assert (Subject("etcd", "1", "on disk"),) == result.subjects
     loads = [(64, 1), (8, 1), "end"]
     assert ["start", *loads] * 3 == peer.log
 
