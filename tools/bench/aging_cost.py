@@ -5,19 +5,16 @@ import resource
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 
-from bitnexus.cluster.bench.processes import own_memory_mib, with_children
+from bitnexus.cluster.bench.processes import cpu_s, own_memory_mib, with_children
 
 _SAMPLE_S: Final = 0.05
 _SETTLE_S: Final = 0.2
 _SETTLE_SAMPLES: Final = 15
 _IDLE_SHARE: Final = 0.04
-_CHILD_TIMES: Final = slice(13, 15)
-"""Positions of cutime and cstime after the comm field of /proc/PID/stat."""
 
 
 @dataclass
@@ -67,15 +64,6 @@ def _descendants() -> list[int]:
 
 
 def _cpu_s() -> float:
-    """Return the CPU time of running and exited descendants.
-
-    A running process is read from its CPU clock, because most reads take less than a tick of /proc.
-    """
+    """Return the CPU time of running and exited descendants."""
     exited = resource.getrusage(resource.RUSAGE_CHILDREN)
-    total_s = exited.ru_utime + exited.ru_stime
-    for pid in _descendants():
-        with suppress(OSError):
-            total_s += time.clock_gettime(~pid << 3 | 2)  # the result of clock_getcpuclockid(3)
-            fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-            total_s += sum(map(int, fields[_CHILD_TIMES])) / os.sysconf("SC_CLK_TCK")
-    return total_s
+    return exited.ru_utime + exited.ru_stime + cpu_s(_descendants())
