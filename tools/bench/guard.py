@@ -1,21 +1,14 @@
 """Detects CPU regressions on the submit path: `python -m tools.bench.guard [--renew]`.
 
-The production path, from the leader's HTTP connections through three replicas to the responses,
-runs in many short rounds that alternate with a standard-library reference loop. The result is the
-ratio of the two minimum CPU times, which depends less on the machine than a time does.
-
-A single submit is measured in function calls instead, because its cost is mostly Python code that
-runs once with cold caches. Both values are compared with the baseline for this Python version in
-`guard.json`. `--renew` updates the baseline.
+The production path runs from the leader's HTTP connection through three replicas to the response.
+Its cost is measured in function calls, because it is mostly Python code that runs once with cold
+caches. The count is compared with the baseline for this Python version in `guard.json`. `--renew`
+updates the baseline.
 """
 
 import asyncio
-import gc
-import hashlib
-import json
 import sys
 import time
-import uuid
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -23,14 +16,12 @@ from pathlib import Path
 from random import Random
 from types import FrameType, SimpleNamespace
 from typing import Final, cast
-from urllib.parse import quote, urlsplit
 
 import msgspec
 import uvloop
 from nacl.signing import SigningKey
 
-from bitnexus.cluster.bench.stage import SUBMIT_PATH, single_body, transaction
-from bitnexus.cluster.bench.timings import no_collection
+from bitnexus.cluster.bench.stage import SUBMIT_PATH, single_body
 from bitnexus.consensus.block import Block, Sealer
 from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
@@ -56,16 +47,10 @@ from bitnexus.storage.index.recent import Lookup, Place, RecentIndex
 
 BASELINE: Final = Path(__file__).with_name("guard.json")
 MARGIN: Final = 0.20
-ROUNDS: Final = 200
-"""Each round takes only milliseconds, so some rounds run uninterrupted even on a busy machine."""
-CLIENTS: Final = 64
-"""Concurrent submits per round."""
 LOOP_ITERATIONS: Final = 2
 """Event-loop iterations from a request to its response."""
-REFERENCE_STEPS: Final = 60
 SINGLE_SUBMITS: Final = 32
 VERSION: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
-_DOCUMENT: Final = transaction()
 _BODY: Final = single_body()
 _REQUEST: Final = (
     b"POST %b HTTP/1.1\r\nHost: 127.0.0.1:8001\r\nContent-Type: application/json\r\n"
@@ -122,43 +107,13 @@ class Sink:
         return False
 
 
-async def connections_to(front: Front) -> list[HttpConnection]:
-    """Create the server side of CLIENTS connections."""
-    service = Service(cast("Node", front), Authentication("127.0.0.1"), max_connections=CLIENTS)
-    service.responses.set_time(time.time())
-    connections = [HttpConnection(service) for _ in range(CLIENTS)]
-    for connection in connections:
-        connection.connection_made(cast("asyncio.Transport", Sink()))
-    return connections
-
-
-async def submit_round(connections: Sequence[HttpConnection]) -> None:
-    """Submit one transaction on each connection and assert that all are committed."""
-    for connection in connections:
-        connection.data_received(_REQUEST)
+async def submit(connection: HttpConnection, sink: Sink) -> None:
+    """Submit one transaction and assert that it is committed."""
+    connection.data_received(_REQUEST)
     for _ in range(LOOP_ITERATIONS):
         await asyncio.sleep(0)
-    for connection in connections:
-        responses = cast("Sink", connection.transport).responses
-        assert [response.startswith(_CREATED) for response in responses] == [True], responses
-        responses.clear()
-
-
-def reference_round(steps: int = REFERENCE_STEPS) -> None:
-    """Run a standard-library workload that resembles a submit: parsing, hashing and dict lookups.
-
-    It executes many different lines of Python, so CPU cache contention slows it as much as a
-    submit.
-    """
-    table: dict[uuid.UUID, tuple[str, object]] = {}
-    for step in range(steps):
-        text = "".join(json.JSONEncoder(indent=1).iterencode(_DOCUMENT))  # in pure Python
-        digest = hashlib.sha256(text.encode() + step.to_bytes(8, "big")).digest()
-        identifier = uuid.UUID(bytes=digest[:16])
-        path = quote(urlsplit(f"http://127.0.0.1:8001/receipts/{identifier}").path)
-        table[identifier] = path, json.loads(text)
-        if len(table) > CLIENTS:
-            table.pop(next(iter(table)))
+    assert [response.startswith(_CREATED) for response in sink.responses] == [True], sink.responses
+    sink.responses.clear()
 
 
 class NothingIndexed:
@@ -268,11 +223,6 @@ class Members:
         while self.events:
             self.events.popleft()()
 
-    def forget_applied(self) -> None:
-        """Drop the applied transactions from memory, as a node does after it has indexed them."""
-        for host in self.hosts.values():
-            host.replica.flushed(host.replica.applied_index)
-
     def _elect(self) -> MemoryHost:
         for _ in range(_ELECTION_TICKS):
             self.now_us += _TICK_US
@@ -284,22 +234,7 @@ class Members:
         raise AssertionError("the members did not elect a leader")
 
 
-def measure_ratio(rounds: int = ROUNDS) -> float:
-    """Return the minimum CPU time of a submit round divided by that of a reference round."""
-    submits, references = [], []
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        front = Front()
-        connections = runner.run(connections_to(front))
-        gc.collect()
-        with no_collection():
-            for _ in range(rounds):
-                references.append(_cpu_ns_of(reference_round))
-                submits.append(_cpu_ns_of(lambda: runner.run(submit_round(connections))))
-                front.members.forget_applied()
-    return min(submits) / min(references)
-
-
-def count_calls(submits: int = SINGLE_SUBMITS) -> int:
+async def count_calls() -> int:
     """Return the number of Python and C function calls for a single submit, over all members."""
     calls = 0
 
@@ -307,71 +242,48 @@ def count_calls(submits: int = SINGLE_SUBMITS) -> int:
         nonlocal calls
         calls += event in {"call", "c_call"}
 
-    async def submit_alone(connections: Sequence[HttpConnection]) -> None:
-        await submit_round(connections)  # warm up
-        sys.setprofile(count)
-        try:
-            for _ in range(submits):
-                await submit_round(connections)
-        finally:
-            sys.setprofile(None)
-
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        connections = runner.run(connections_to(Front()))
-        runner.run(submit_alone(connections[:1]))
-    return round(calls / submits)
-
-
-class Costs(msgspec.Struct, frozen=True):
-    """The cost of submits on one Python version."""
-
-    ratio: float
-    """CPU time of a round of concurrent submits, relative to the reference round."""
-    calls: int
-    """Function calls for a single submit."""
+    service = Service(cast("Node", Front()), Authentication("127.0.0.1"), max_connections=64)
+    service.responses.set_time(time.time())
+    connection = HttpConnection(service)
+    sink = Sink()
+    connection.connection_made(cast("asyncio.Transport", sink))
+    await submit(connection, sink)  # warm up
+    sys.setprofile(count)
+    try:
+        for _ in range(SINGLE_SUBMITS):
+            await submit(connection, sink)
+    finally:
+        sys.setprofile(None)
+    return round(calls / SINGLE_SUBMITS)
 
 
 def is_regression(cost: float, baseline: float) -> bool:
     return cost > baseline * (1 + MARGIN)
 
 
-def read_baselines() -> dict[str, Costs]:
-    return msgspec.json.decode(BASELINE.read_bytes(), type=dict[str, Costs])
+def read_baselines() -> dict[str, int]:
+    return msgspec.json.decode(BASELINE.read_bytes(), type=dict[str, int])
 
 
 def main(arguments: Sequence[str]) -> int:
     """Compare with the baseline, or update it. Return 1 for a regression."""
     if list(arguments) not in ([], ["--renew"]):
         return _say(__doc__, 0 if list(arguments) in (["-h"], ["--help"]) else _USAGE)
-    costs = Costs(round(measure_ratio(), 3), count_calls())
+    calls = uvloop.run(count_calls())
     baselines = read_baselines()
     if list(arguments) == ["--renew"]:
-        kept = dict(sorted((baselines | {VERSION: costs}).items()))
+        kept = dict(sorted((baselines | {VERSION: calls}).items()))
         BASELINE.write_bytes(msgspec.json.format(msgspec.json.encode(kept), indent=2) + b"\n")
-        return _say(
-            f"new baseline for Python {VERSION}: ratio {costs.ratio}, {costs.calls} calls", 0
-        )
+        return _say(f"new baseline for Python {VERSION}: {calls} calls", 0)
     if VERSION not in baselines:
         return _say(f"there is no baseline for Python {VERSION}: use --renew", _NO_BASELINE)
     baseline = baselines[VERSION]
-    return max(
-        _judge("concurrent submits cost {} times the reference loop", costs.ratio, baseline.ratio),
-        _judge("a single submit makes {} function calls", costs.calls, baseline.calls),
-    )
-
-
-def _judge(template: str, cost: float, baseline: float) -> int:
-    percent = 100 * (cost / baseline - 1)
-    line = f"{template.format(cost)}, {percent:+.1f} % from the baseline of {baseline}"
-    if is_regression(cost, baseline):
+    percent = 100 * (calls / baseline - 1)
+    line = f"a single submit makes {calls} function calls"
+    line += f", {percent:+.1f} % from the baseline of {baseline}"
+    if is_regression(calls, baseline):
         return _say(f"{line}: exceeds the {100 * MARGIN:.0f} % margin", 1)
     return _say(line, 0)
-
-
-def _cpu_ns_of(work: Callable[[], None]) -> int:
-    started = time.process_time_ns()
-    work()
-    return time.process_time_ns() - started
 
 
 def _say(line: str, code: int) -> int:

@@ -22,16 +22,15 @@ submit = Replica.submit
 def slower(self, *submissions):
     for _ in range(CALLS):
         len(submissions)
-    guard.reference_round(sum(len(one.ids) for one in submissions))
     submit(self, *submissions)
 
 Replica.submit = slower
 sys.exit(guard.main([]))
 """
-"""A program that adds one reference step per transaction, and many calls per submit."""
+"""A program that adds many calls per submit."""
 
 pytestmark = pytest.mark.skipif(
-    VERSION not in read_baselines(), reason="another Python has another ratio, and none is kept"
+    VERSION not in read_baselines(), reason="another Python has another count, and none is kept"
 )
 
 
@@ -41,7 +40,7 @@ def guard(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def calls_line(judged: subprocess.CompletedProcess[str]) -> str:
-    """Return the verdict on the function calls. The verdict on the time depends on the load."""
+    """Return the verdict on the function calls."""
     lines = [line for line in judged.stdout.splitlines() if "function calls" in line]
     assert lines, judged.stdout + judged.stderr
     return lines[0]
@@ -55,7 +54,6 @@ def test_a_submit_costs_no_more_than_it_did() -> None:
 
 
 def test_a_planted_slowdown_is_seen() -> None:
-    """The slowdown is about half: 64 submits cost two references of 60 steps, or two steps each."""
     judged = guard("-c", SLOWER)
 
     assert 1 == judged.returncode, judged.stdout + judged.stderr

@@ -10,6 +10,7 @@ import struct
 import pytest
 import uvloop
 
+from bitnexus.cluster.bench.timings import no_collection
 from bitnexus.consensus.block import decode_transaction, encode_transaction
 from bitnexus.node.api.http import server as server_module
 from bitnexus.node.api.http.connection import (
@@ -39,7 +40,6 @@ from tests.node.http_line import (
     submit,
 )
 from tests.node.leftovers import FreedProbe
-from tools.bench.guard import no_collection
 
 CHUNKED = submit(b"", b"Transfer-Encoding: chunked\r\n").replace(b"Content-Length: 0\r\n", b"")
 
