@@ -15,6 +15,7 @@ jobs:
       matrix:
         job: # a test compares this list with tools/release_plan.py
           - new-seeds
+          - mutation
           - soak
           - costs
           - chaos
