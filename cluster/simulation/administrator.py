@@ -211,7 +211,6 @@ class Administrator:
                     raise AssertionError(f"{machine.name} accepts the invalid {change}")
         with suppress(ChangeError):
             machine.running.raft.change_membership(RecoveryKeyChange(key))
-            self._trace.coverage["recovery keys sealed"] += 1
 
     def _transfer_leadership(self, leader: Machine) -> None:
         """Transfer leadership away from a leader that must move, or cancel the move if impossible.

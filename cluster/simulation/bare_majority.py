@@ -1,30 +1,25 @@
-"""Checks that a bare majority serves a read and commits a write while the other nodes stay away.
+"""Checks that a bare majority serves reads and writes while the other nodes stay away.
 
 Healing all nodes would hide a cluster that waits for one particular node. This fault therefore cuts
 off as many nodes as the cluster tolerates, and sometimes crashes them or the others too. All other
-faults with a duration end. Usually the faults of single messages pause too, because a lost or
-delayed message can break the fixed rhythm in which two nodes make no progress. If they
-continue, each of them can cost a timeout, so the deadline ends them and starts once more.
+faults pause, because a lost or delayed message can break the fixed rhythm in which two nodes make
+no progress. Each remaining voter must then serve a read, and after that a write.
 """
 
-from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from itertools import permutations
-from math import sqrt
 from typing import Final
 
-from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
+from bitnexus.cluster.simulation.deadlines import Deadline
+from bitnexus.cluster.simulation.faults import CRASHES, SimulatedFault
 from bitnexus.cluster.simulation.machine import Machine
 from bitnexus.cluster.simulation.network import Link
-from bitnexus.cluster.simulation.rejoins import REJOIN_S
-from bitnexus.cluster.simulation.strikes import Stage, find_leader
+from bitnexus.cluster.simulation.strikes import POLL_US, Stage, find_leader, links_of
 from bitnexus.cluster.simulation.stuck import describe_nodes
 
-MAJORITY_S: Final = 15
-"""The time within which a bare majority must make progress."""
-PROBE_US: Final = 150_000
-RELIABLE: Final = 0.75
+STEPS: Final = 3
+"""A learner campaigns late, and a fetch from each absent node must first time out."""
 POWER_FAILURES: Final = 0.6
 """The probability that the remaining nodes restart, in a run with crashes."""
 DELAYS_US: Final = (1, 1, 2_000, 50_000, 500_000)
@@ -40,17 +35,11 @@ class BareMajority:
         self._random = scenario.stream(f"nemesis {SimulatedFault.BARE_MAJORITY}")
         # The scheduled faults of a scenario must not end early.
         self._rate = 0.0 if scenario.plan else rates.get(SimulatedFault.BARE_MAJORITY, 0.0)
-        self._may_crash = bool(rates.get(SimulatedFault.CRASH_ONE))
-        self._events: Counter[str] = Counter()
-        self._began_us = 0
-        self._earlier_rejoins = 0
-        self._blocks = self._grown_us = 0
-        """The length of the committed chain, and the time of the probe that first saw it."""
+        self._may_crash = any(map(rates.get, CRASHES))
 
-    def maybe_begin(self, event: str, machine: Machine) -> None:
-        """Sometimes begin after an event at `machine`. Rare kinds of event are preferred."""
-        self._events[event] += 1
-        if self._random.random() < self._rate / sqrt(self._events[event]):
+    def maybe_begin(self, event: str, machine: Machine, rarity: float) -> None:
+        """Sometimes begin after an event at `machine`."""
+        if self._random.random() < self._rate * rarity:
             delay_us = self._random.randrange(self._random.choice(DELAYS_US))
             self._world.queue.after(delay_us, partial(self._begin, event, machine))
 
@@ -76,52 +65,43 @@ class BareMajority:
         world.trace.fault(world.queue.now_us, SimulatedFault.BARE_MAJORITY, text)
         for machine in self.lost:
             world.nemesis.supervisor.hold(machine)
-            world.clients.write_once(machine)  # a leader seals a block that it cannot commit
+            world.clients.write_together(machine)  # a leader seals a block that it cannot commit
             if self._may_crash and machine.replica is not None and random.getrandbits(1):
                 machine.crash(SimulatedFault.BARE_MAJORITY)
         if self._may_crash and random.random() < POWER_FAILURES:
             for machine in self._remaining:
                 machine.crash(SimulatedFault.BARE_MAJORITY)
         world.network.cut(self._links)
-        world.network.is_reliable = random.random() < RELIABLE
-        self._began_us = world.queue.now_us
-        self._earlier_rejoins = world.administrator.rejoins.count
-        self._probe([])
+        world.network.is_reliable = True
+        self._end_faults()
+        self._poll("read", world.clients.probe_reads(self._voters), Deadline(world, steps=STEPS))
 
-    def _probe(self, written: list[bytes]) -> None:
-        """Send another probe, unless a probe has committed or no connected majority remains."""
+    def _poll(self, request: str, waiting: list[Machine], deadline: Deadline) -> None:
+        """Wait for the voters' responses, unless no connected majority remains."""
         world = self._world
-        has_committed = any(one in world.watch.places for one in written)
-        world.trace.coverage["commits by a bare majority"] += has_committed
-        within_s = MAJORITY_S + world.scenario.conditions.slack_s
-        if world.administrator.rejoins.count > self._earlier_rejoins:
-            within_s += REJOIN_S
-        deadline_us = self._began_us + within_s * MICROS_PER_SECOND
-        is_late = not has_committed and world.queue.now_us >= deadline_us
-        if is_late and not world.network.is_reliable:
-            world.network.is_reliable = True
-            self._began_us = world.queue.now_us
-            is_late = False
-        if self._blocks < len(world.watch.committed):
-            self._blocks, self._grown_us = len(world.watch.committed), world.queue.now_us
-        if is_late and written and world.scenario.has_reduced_budget:
-            # The probe can wait behind a backlog, from which the majority commits steadily.
-            has_committed = world.queue.now_us - self._grown_us < MICROS_PER_SECOND
-        is_excused = is_late and self._has_missed_move()
-        world.trace.coverage["bare majorities that lacked a voter's address"] += is_excused
-        if has_committed or is_excused or not self._is_survivable(self.lost):
-            world.network.heal(self._links)
-            world.network.is_reliable = False
-            while self.lost:
-                world.nemesis.supervisor.release(self.lost.pop())
-            return
-        assert not is_late, (
-            f"no {'commit' if written else 'read'} in {within_s} s without {self._names}: "
-            f"{describe_nodes(self._remaining)}"
-        )
-        self._end_faults()  # a restart can damage a block again
-        world.clients.read_then_write(self._random.choice(self._remaining), written.append)
-        world.queue.after(PROBE_US, partial(self._probe, written))
+        waiting[:] = [voter for voter in self._voters if voter in waiting]
+        if (deadline.is_over and self._has_missed_move()) or not self._is_survivable(self.lost):
+            waiting.clear()
+            self._end()
+        elif waiting:
+            assert not deadline.is_over, (
+                f"no {request} at {waiting[0].name} in {deadline.allowed_s:.0f} s "
+                f"without {self._names}: {describe_nodes(self._remaining)}"
+            )
+            self._end_faults()  # a restart can damage a block again
+            world.queue.after(POLL_US, partial(self._poll, request, waiting, deadline))
+        elif request == "read":
+            waiting = world.clients.probe_writes(self._voters)
+            self._poll("commit", waiting, Deadline(world, steps=STEPS))
+        else:
+            world.trace.coverage["commits by a bare majority"] += 1
+            self._end()
+
+    def _end(self) -> None:
+        self._world.network.heal(self._links)
+        self._world.network.is_reliable = False
+        while self.lost:
+            self._world.nemesis.supervisor.release(self.lost.pop())
 
     def _has_missed_move(self) -> bool:
         """Return whether a remaining voter has an outdated address of another voter."""
@@ -139,10 +119,14 @@ class BareMajority:
         return [one for one in self._world.machines if one.in_service and one not in self.lost]
 
     @property
+    def _voters(self) -> list[Machine]:
+        voters = self._world.watch.members.present.voters
+        return [machine for machine in self._remaining if machine.member in voters]
+
+    @property
     def _names(self) -> str:
         return ", ".join(machine.name for machine in self.lost)
 
     @property
     def _links(self) -> list[Link]:
-        pairs = [(one.number, other.number) for one in self.lost for other in self._world.machines]
-        return pairs + [(target, source) for source, target in pairs]
+        return [link for machine in self.lost for link in links_of(self._world, machine)]

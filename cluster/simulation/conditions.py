@@ -5,7 +5,7 @@ Faults end, but a distant site, a slow link or a reduced limit does not.
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from math import ceil, inf
+from math import inf
 from random import Random
 from typing import Final
 
@@ -14,6 +14,7 @@ from bitnexus.cluster.simulation.limits import (
     CACHE_LIMITS,
     OTHER_LIMITS,
     SIGNATURE_LIMITS,
+    SLOWING_LIMITS,
     draw_limits,
 )
 from bitnexus.consensus.leadership import MAX_APPEND_BYTES
@@ -33,10 +34,10 @@ SMALL_BLOCKS_FOR_GROUPS: Final = QueueLimits(transactions=16, block_transactions
 SMALL_QUEUE: Final = QueueLimits(transactions=3, size_bytes=2_000)
 SHORT_OF_BYTES: Final = QueueLimits(size_bytes=2_400)
 """A queue that often has space for a payment, but not for the deposit that precedes it."""
+BUSY: Final = 0.4
+"""The share of the runs with accounts that send many operations, which needs large blocks."""
 OTHER_SHARES: Final = (0.0, 0.3, 1.0)
 """The choices for the share of `OTHER_LIMITS` that a seed may reduce."""
-SLACK_ROUND_TRIPS: Final = 100
-SLACK_BYTES: Final = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,18 +53,15 @@ class Conditions:
     limits: Mapping[str, int] = field(default_factory=dict)
     """The reduced constants of the production code, by name."""
     is_index_lagging: bool = False
+    is_busy: bool = False
     adds_read_replicas: bool = False
     """True if new members start as read replicas, which the administrator must promote."""
 
     @property
-    def slack_s(self) -> int:
-        """The time that this network adds to each deadline for progress."""
-        return ceil(SLACK_ROUND_TRIPS * self.round_trip_us / 1e6 + SLACK_BYTES / self.bytes_per_s)
-
-    def slack_for_s(self, sent_bytes: int) -> int:
-        """Return the slack if the busiest connection has carried only `sent_bytes`."""
-        travel_s = ceil(SLACK_ROUND_TRIPS * self.round_trip_us / 1e6)
-        return min(self.slack_s, travel_s + int(sent_bytes / self.bytes_per_s))
+    def operations_per_block(self) -> int:
+        """The number of waiting operations that each block is sure to take."""
+        is_reduced = self.queue != QueueLimits() or not SLOWING_LIMITS.isdisjoint(self.limits)
+        return 1 if is_reduced else self.queue.block_transactions
 
     def describe(self) -> str:
         """Return the conditions that differ from the defaults."""
@@ -84,6 +82,8 @@ class Conditions:
         facts += [f"{name} = {value:,}" for name, value in self.limits.items()]
         if self.is_index_lagging:
             facts.append("a lagging index")
+        if self.is_busy:
+            facts.append("bursts of operations")
         if self.adds_read_replicas:
             facts.append("new members start as read replicas")
         return ", ".join(facts) or "default"
@@ -108,9 +108,14 @@ def draw_conditions(
     random = stream("conditions")
     distant_us = int(MAX_ROUND_TRIP_US / ROUND_TRIP_SPAN ** random.random())
     small_blocks = SMALL_BLOCKS_FOR_GROUPS if workload in {"payments", "mixed"} else SMALL_BLOCKS
+    is_busy = workload != "records" and stream("load").random() < BUSY
+    if is_busy:
+        queue = small_blocks = QueueLimits()
+        limits = {name: value for name, value in limits.items() if name not in SLOWING_LIMITS}
     return Conditions(
+        is_busy=is_busy,
         round_trip_us=distant_us if random.random() < DISTANT else 0,
-        bytes_per_s=random.choice(BYTES_PER_S),
+        bytes_per_s=inf if is_busy else random.choice(BYTES_PER_S),
         max_append_bytes=random.choice(APPEND_BYTES),
         queue=random.choice((queue, queue, queue, small_blocks)),
         limits=limits,

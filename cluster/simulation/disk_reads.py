@@ -180,7 +180,6 @@ class DiskReads:
         machine = self._machine
         with suppress(DamagedBlockError, BlockNotFoundError):
             block = machine.chain.stored_block(index)
-            self._trace.coverage["damaged blocks that became readable again"] += 1
             machine.call(lambda _: machine.running.block_repair.offer(block))
 
     def _repair(self, block: Block) -> None:

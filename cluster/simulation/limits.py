@@ -63,7 +63,10 @@ OTHER_LIMITS: Final = {
     "EXPIRIES_PER_BLOCK": (4, 2),
 }
 """Two limits share a value if one of them must cover the other."""
-SLOWING_LIMITS: Final = frozenset({"WORK_PER_PUMP_US", "DECISIONS_PER_BLOCK", "EXPIRIES_PER_BLOCK"})
+SLOWING_LIMITS: Final = frozenset(
+    {"WORK_PER_PUMP_US", "DECISIONS_PER_BLOCK", "EXPIRIES_PER_BLOCK", "MAX_BLOCK_TRANSACTIONS"}
+    | {"SIGNATURES_PER_BLOCK", "REMEMBERED", "RECENT_TRANSACTIONS", "FORWARD_TRANSACTIONS"}
+)
 """With these limits reduced, a backlog of operations can take a block for each operation."""
 GROUP_LIMITS: Final = ("DECISIONS_PER_BLOCK", "SIGNATURES_PER_BLOCK")
 """The limits that the largest group must fit."""

@@ -34,7 +34,6 @@ from bitnexus.consensus.messages import (
     HeartbeatReply,
     MemberId,
     decode_message,
-    encode_message,
 )
 from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.ready import HardState, Save
@@ -86,7 +85,7 @@ class Cluster(Protocol):
     def booted(self, machine: Machine) -> None: ...
     def admitted(self, machine: Machine, peer: MemberId) -> None: ...
     def send(
-        self, source: Machine, target: MemberId, address: str, channel: Channel, raw: bytes
+        self, source: Machine, target: MemberId, address: str, channel: Channel, message: AnyMessage
     ) -> None: ...
 
 
@@ -130,6 +129,9 @@ class Machine:
         """True if anything but responses and saves has arrived since the last pump."""
         self.reads = DiskReads(self, world.watch, world.trace, random)
         self._create_disk()
+
+    def __str__(self) -> str:
+        return self.name
 
     # Lifecycle
 
@@ -297,7 +299,6 @@ class Machine:
             return
         heartbeats, wait_us = self.driver.repeater.take_due()
         for target, channel, message in heartbeats:
-            self._world.trace.coverage["heartbeats repeated"] += 1
             self._world.watch.leaves(self, target, message)
             self.transmit(target, channel, message)
         self.later(self.clock.wait_us(self.now_us() + wait_us), self._repeat_heartbeats)
@@ -502,7 +503,7 @@ class Machine:
         if address is None:
             self._world.trace.coverage["messages to unknown peers"] += 1
         else:
-            self._world.send(self, target, address, channel, encode_message(message))
+            self._world.send(self, target, address, channel, message)
 
     def _connect_peers(self) -> None:
         known = self.peers.keys()

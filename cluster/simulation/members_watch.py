@@ -8,6 +8,7 @@ affect one member, and must not reuse a key. A violation raises AssertionError.
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Protocol
 
 import msgspec
@@ -39,7 +40,7 @@ class Watched(Protocol):
     def running(self) -> Replica: ...
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class MembershipState:
     """The membership in effect starting at block `index`."""
 
@@ -51,11 +52,11 @@ class MembershipState:
     ever: frozenset[MemberId]
     """Every key that has been a member so far."""
 
-    @property
+    @cached_property
     def keys(self) -> frozenset[MemberId]:
         return frozenset(member.public_key for member in self.members)
 
-    @property
+    @cached_property
     def voters(self) -> frozenset[MemberId]:
         """The members that count toward a majority."""
         return self.keys - self.learners

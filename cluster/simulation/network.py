@@ -1,7 +1,8 @@
 """The simulated network, which can delay, duplicate, reorder, replay and drop messages.
 
 Without faults, each channel preserves order, as TCP does. Cuts may overlap, and a link reopens when
-its last cut ends. The run's `Conditions` set the round trip and the bandwidth.
+its last cut ends. The run's `Conditions` set the round trip and the bandwidth. In the profile
+`swarm`, each fault spares some types of message, and hits other types heavily.
 """
 
 from collections import Counter, deque
@@ -26,6 +27,8 @@ LONGEST_QUEUE_US: Final = 1_000_000
 """The longest wait on a bandwidth-limited link. Messages that would wait longer are dropped."""
 NEAR: Final = 0.25
 """The share of pairs of machines whose round trip is a tenth of the run's round trip."""
+EMPHASIS: Final = (0, 1, 1, 25)
+"""The choices for the factor of a fault's rate for one type of message."""
 
 type Link = tuple[int, int]
 
@@ -74,10 +77,18 @@ class Network:
         """The messages that may have arrived more than once."""
         self.delayed: Counter[Link] = Counter()
         """The number of messages that slow links have delayed or dropped."""
-        self.sent_bytes: Counter[tuple[int, int, Channel]] = Counter()
-        """The bytes that each connection has accepted since this counter was last cleared."""
+        self.loses: Callable[[type], bool] = lambda _message_type: False
+        """Returns True for the types of message that are all lost at the moment."""
+        self._emphasis: dict[tuple[SimulatedFault, type], int] = {}
+        self._message_type: type = bytes
+        """The type of the message that `send` is processing."""
         self.rewrites: dict[SimulatedFault, Callable[[int, bytes], bytes | None]] = {}
         """The faults that alter a sender's message. Each returns None if it does not apply."""
+
+    @property
+    def queued_us(self) -> int:
+        """The time until all messages that are in order on their connections have arrived."""
+        return max(0, max(self._last_due.values(), default=0) - self._queue.now_us)
 
     def calm(self) -> None:
         """End all network faults. Messages in flight still arrive."""
@@ -124,10 +135,14 @@ class Network:
         if self.one_way_us(source, target) and self._severed.getrandbits(1):
             self._severed_us[source, target] = self._queue.now_us
 
-    def send(self, source: int, target: int, channel: Channel, raw: bytes) -> None:
+    def send(self, source: int, target: int, channel: Channel, raw: bytes, of_type: type) -> None:
         """Schedule the delivery of a message, applying the active faults."""
+        self._message_type = of_type
         if (source, target) in self._cuts:
             self._trace.coverage["messages cut off"] += 1
+            return
+        if self.loses(of_type):
+            self._trace.count_fault(self._queue.now_us, SimulatedFault.LOST_REQUEST)
             return
         if self._happens(SimulatedFault.LOSS):
             return
@@ -162,7 +177,6 @@ class Network:
         due_us = max(due_us, self._last_due.get(wire, 0))
         due_us += int(size * MICROS_PER_SECOND / self._conditions.bytes_per_s)
         self._last_due[wire] = due_us
-        self.sent_bytes[wire] += size
         return due_us
 
     def _late_us(self, link: Link, size: int) -> int | None:
@@ -201,11 +215,17 @@ class Network:
             self._deliver(source, target, raw)
 
     def _happens(self, kind: SimulatedFault) -> bool:
-        happens = self._happens_quietly(kind)
+        if not self._rates.get(kind):
+            return False
+        key = kind, self._message_type
+        if key not in self._emphasis:
+            is_swarm = self._scenario.profile == "swarm"
+            self._emphasis[key] = self._draws[kind].choice(EMPHASIS) if is_swarm else 1
+        happens = self._happens_quietly(kind, self._emphasis[key])
         if happens:
             self._trace.count_fault(self._queue.now_us, kind)
         return happens
 
-    def _happens_quietly(self, kind: SimulatedFault) -> bool:
-        rate = self._rates.get(kind, 0.0)
+    def _happens_quietly(self, kind: SimulatedFault, factor: int = 1) -> bool:
+        rate = factor * self._rates.get(kind, 0.0)
         return rate > 0.0 and not self.is_reliable and self._draws[kind].random() < rate

@@ -29,6 +29,7 @@ class RandomInjection(Injection, frozen=True, kw_only=True):
     """A fault that was drawn from a profile. `kind` is the closest kind in scenario files."""
 
     fault: SimulatedFault
+    is_aimed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,13 +112,13 @@ class RunSize(NamedTuple):
 
 
 RUN_SIZES: Final = (
-    RunSize(58, "records", (3, 3, 3, 3, 4, 5), (1, 2, 3), 5.0),
-    RunSize(2, "records", (3, 3, 4, 5), (1, 2), 8.0, "restores"),
+    RunSize(46, "records", (3, 3, 3, 3, 4, 5), (1, 2, 3), 5.0),
+    RunSize(8, "records", (3, 3, 4, 5), (1, 2), 8.0, "restores"),
     RunSize(3, "records", (5, 7), (6,), 10.0),
     RunSize(1, "records", (3, 5), (3,), 60.0),
     RunSize(4, "accounts", (3,), (1,), 2.4),
-    RunSize(28, "payments", (3,), (1,), 2.4),
-    RunSize(4, "mixed", (3, 3, 5), (1, 2), 1.5),
+    RunSize(32, "payments", (3,), (1,), 2.4),
+    RunSize(6, "mixed", (3, 3, 5), (1, 2), 1.5),
 )
 """Most runs are small, because they reach far more elections and truncations per CPU second."""
 SWITCHES_FIRST: Final = 0.85
@@ -147,7 +148,9 @@ def random_plan(scenario: Scenario) -> Iterator[RandomInjection]:
         if fault in RECIPES and per_minute > 0.0:
             random, at_s = scenario.stream(f"nemesis {fault}"), 0.0
             while (at_s := at_s + random.expovariate(per_minute / MINUTE_S)) < scenario.seconds:
-                yield RECIPES[fault].draw(fault, scenario.warm_up_s + at_s, random)
+                injection = RECIPES[fault].draw(fault, scenario.warm_up_s + at_s, random)
+                is_aimed = scenario.profile == "swarm" and injection.seed % 2 == 0
+                yield msgspec.structs.replace(injection, is_aimed=is_aimed)
 
 
 def name_of(injection: Injection) -> SimulatedFault | FaultKind:

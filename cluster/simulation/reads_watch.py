@@ -20,7 +20,6 @@ from typing import Final, NamedTuple
 
 from bitnexus.cluster.simulation.events import EventQueue
 from bitnexus.cluster.simulation.members_watch import MembersWatch, Watched
-from bitnexus.cluster.simulation.record import Trace
 from bitnexus.consensus.leadership import NO_REPLY
 from bitnexus.consensus.messages import (
     AnyMessage,
@@ -71,10 +70,9 @@ class _Term:
 class ReadsWatch:
     """Numbers the reads of all nodes, and tracks the last read that each node may serve."""
 
-    def __init__(self, members: MembersWatch, queue: EventQueue, trace: Trace) -> None:
+    def __init__(self, members: MembersWatch, queue: EventQueue) -> None:
         self._members = members
         self._queue = queue
-        self._trace = trace
         self._begun = 0
         self._terms: defaultdict[int, _Term] = defaultdict(_Term)
         self._requests: dict[tuple[MemberId, int], _Request] = {}
@@ -145,7 +143,6 @@ class ReadsWatch:
             f"a stale read is possible: {leader.name} replied to a request, "
             "but no majority confirmed it after it was sent"
         )
-        self._trace.coverage["reads confirmed by their own request"] += 1
 
     def _confirm(self, machine: Watched, read: int) -> None:
         self._confirmed[machine.member] = max(self._confirmed[machine.member], read)
@@ -179,7 +176,6 @@ class ReadsWatch:
         voters = self._voters(leader)
         omitted = voters - asked - {leader.member}
         if not omitted:
-            self._trace.coverage["read rounds followed by a round to all"] += len(term.deadlines_us)
             term.deadlines_us.clear()
             return
         assert 2 * len(omitted) < len(voters), f"{leader.name} asks no majority to confirm reads"
@@ -188,6 +184,5 @@ class ReadsWatch:
             f"a silent follower delays reads again: {leader.name} omits a voter that has echoed "
             "a newer round"
         )
-        self._trace.coverage["overlapping read rounds"] += bool(term.deadlines_us)
         delay_us = max(term.echoes[member].delay_us for member in asked)
         term.deadlines_us[number] = sent_us + ROUND_TRIPS * delay_us + TIMER_US

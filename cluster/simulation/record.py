@@ -4,7 +4,7 @@ Equal hashes identify identical runs. The log has a line per event and a column 
 """
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from typing import Final
 
@@ -15,7 +15,7 @@ MAX_LINES: Final = 100_000
 
 
 class Trace:
-    def __init__(self, *, columns: Callable[[], list[str]] | None = None) -> None:
+    def __init__(self, *, columns: Callable[[], Iterable[str]] | None = None) -> None:
         """Create a trace, with a readable log if `columns` is given to return the node states."""
         self.faults: Counter[str] = Counter()
         self.coverage: Counter[str] = Counter()

@@ -83,7 +83,7 @@ class Restores:
         followers = [machine for machine in world.machines if machine is not leader]
         lagging = random.choice([None, *followers])
         self._isolate(lagging)
-        world.clients.write_once(leader)
+        world.clients.write_together(leader)
         after_us = int(RESTORED_AFTER * injection.for_s * MICROS_PER_SECOND)
         timers.after(after_us, partial(self._restore, images, lagging, random))
         return partial(self._end, timers)

@@ -25,6 +25,7 @@ DATE_TRIES: Final = (1, 1, 8)
 """The choices for how often a request may draw a booking date."""
 EMPHASIS: Final = (1, 1, 1, 8)
 """The choices for the factor by which a seed prefers one kind of request."""
+GUESTS: Final = 3
 MAX_JOURNAL_ITEMS: Final = 7
 REPEATED_ITEMS: Final = 0.1
 CONTESTED_ITEMS: Final = 0.2
@@ -45,6 +46,8 @@ class VariedTeller(PaymentTeller):
             self._part: 10,
             self._control: 3,
             self._period: 3,
+            self._admin: 2,
+            self._short_lived_account: 1,
         }
         self._draws = list(weights)
         self._weights = [weight * random.choice(EMPHASIS) for weight in weights.values()]
@@ -116,6 +119,16 @@ class VariedTeller(PaymentTeller):
             self._request("reverse", str(capture.id), part) for part in random.sample(parts, 2)
         ]
         return [hold, self._any_follow_up(hold, payee, other), increase, capture, *reversals]
+
+    def _short_lived_account(self) -> list[BankRequest]:
+        """Return a new account, and its closing, reopening and payments in a random order."""
+        name = f"guest-{self._random.randrange(GUESTS)}"
+        updates: list[dict[str, Any]] = [{"closed": True}, {"closed": False}, {"floor": None}]
+        requests = [self._request("update", name, fields) for fields in updates]
+        legs = ("bank", name), (name, "bank")
+        requests += [self._pay([leg], {"postings": postings_between(*leg, "1")}) for leg in legs]
+        self._random.shuffle(requests)
+        return [self._request("open", name, {"currency": "EUR"}), *requests]
 
     def _any_follow_up(self, hold: BankRequest, payee: str, other: str) -> BankRequest:
         """Return a follow-up whose account, amount and currency may each not fit the hold."""

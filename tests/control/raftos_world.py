@@ -189,7 +189,7 @@ class RaftosMachine:
         target = destination[1] - FIRST_PORT
         message = world.raftos.config.serializer.unpack(raw)
         world.watch.leaves(id_of(self.address), id_of(destination), message)
-        world.network.send(self.number, target, Channel.CONTROL, raw)
+        world.network.send(self.number, target, Channel.CONTROL, raw, bytes)
 
 
 class _World:

@@ -39,6 +39,8 @@ class Recovery:
     def check(self) -> None:
         """End the faults, and raise AssertionError if the cluster does not recover."""
         walk = self._walk
+        if walk.random.getrandbits(1):
+            walk.freeze()
         self._end_faults()
         if walk.random.random() < walk.BARE_MAJORITIES and self._isolate_minority():
             self._rejoin()

@@ -15,9 +15,9 @@ from bitnexus.cluster.simulation.walks.untimed import UntimedWalk
 from bitnexus.cluster.simulation.walks.walk import Walk
 from bitnexus.cluster.simulation.world import FAILURES
 
-_LONG_WALKS: Final = (UntimedWalk, TimedWalk, UntimedWalk, TimedWalk, UntimedWalk)
-WALKS: Final[tuple[type[Walk], ...]] = (*_LONG_WALKS, *[ShortWalk] * len(_LONG_WALKS))
-"""The walks of each seed. Together, they take two to three times as long as its simulation."""
+_LONG_WALKS: Final = (UntimedWalk, TimedWalk, UntimedWalk, TimedWalk)
+WALKS: Final[tuple[type[Walk], ...]] = (*_LONG_WALKS, *[ShortWalk] * 6)
+"""The walks of each seed. Together, they take about as long as its simulation."""
 MAX_RUNS: Final = 200
 """The maximum number of runs spent on minimizing one failure."""
 

@@ -20,7 +20,7 @@ class ShortWalk(UntimedWalk):
     """In each step, a leader changes the membership or seals, and reaches only some members."""
 
     STEPS = 2
-    SIZES = (2, 3, 3, 3, 3, 4, 5)
+    SIZES = (2, 2, 3, 3, 3, 4, 4, 5)
     BARE_MAJORITIES = 1.0
 
     def weights(self) -> dict[Callable[[], None], int]:

@@ -20,7 +20,7 @@ from bitnexus.consensus.messages import Append, BlocksReply, encode_message
 from bitnexus.consensus.ready import Role
 
 _SPARES: Final = 3
-_CHANGES: Final = (*[ChangeKind.ADD, ChangeKind.PROMOTE] * 2, ChangeKind.REMOVE)
+_CHANGES: Final = (ChangeKind.ADD, ChangeKind.PROMOTE, ChangeKind.REMOVE)
 _JOINS: Final = 0.9
 """The probability that a new member's machine starts at once."""
 _READ_REPLICAS: Final = 0.3
@@ -48,6 +48,7 @@ class Walk:
         self.cluster.window_blocks = self.random.choice((WINDOW_BLOCKS, 8, 2))
         self.cluster.on_step = Watch(self.cluster).check
         self._transactions = 0
+        self._changes = [*_CHANGES, *[self.random.choice(_CHANGES)] * len(_CHANGES)]
         self._actions = [action for action, weight in self.weights().items() for _ in range(weight)]
 
     def weights(self) -> dict[Callable[[], None], int]:
@@ -73,6 +74,16 @@ class Walk:
             self.random.seed(first_stream + number)
             self.step()
         self.random.seed(first_stream + self.STEPS)
+
+    def freeze(self) -> None:
+        """Lose the messages in flight and restart some members, so that the logs stay as they are.
+
+        A late message, or a leader that survives, would otherwise repair a rare state.
+        """
+        self.inject(SimulatedFault.LOSS, "all messages in flight")
+        self.cluster.bag.clear()
+        for _ in range(self.random.randrange(len(self.cluster.hosts) + 1)):
+            self.crash()
 
     def inject(self, kind: SimulatedFault, text: str) -> None:
         """Record a fault, and add it to the trace."""
@@ -131,9 +142,9 @@ class Walk:
         subjects = {
             ChangeKind.ADD: spares,
             ChangeKind.PROMOTE: sorted(map(name_of, membership.learners)),
-            ChangeKind.REMOVE: members,
+            ChangeKind.REMOVE: self.random.choice((members, [leader])),
         }
-        kind = self.random.choice(_CHANGES)
+        kind = self.random.choice(self._changes)
         # Without a fitting subject, the leader must refuse the change.
         subject = self.random.choice(subjects[kind] or members)
         try:

@@ -3,17 +3,12 @@
 These checks need honest members. Scripted tests, which forge messages, do not use them.
 """
 
-from bitnexus.cluster.simulation.walks.chains import NAMES, member_id, name_of
+from bitnexus.cluster.simulation.members_watch import MembersWatch
+from bitnexus.cluster.simulation.record import Trace
+from bitnexus.cluster.simulation.walks.chains import genesis_of_size, name_of
 from bitnexus.cluster.simulation.walks.cluster import RaftCluster
 from bitnexus.cluster.simulation.walks.host import Host
 from bitnexus.consensus.leadership import Leadership
-from bitnexus.consensus.log import Log
-from bitnexus.consensus.membership.changes import (
-    Change,
-    ChangeKind,
-    is_membership_change,
-    recorded_change,
-)
 from bitnexus.consensus.messages import MemberId
 from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.ready import Role
@@ -29,8 +24,10 @@ class Watch:
         self._granted: set[tuple[int, MemberId, MemberId]] = set()
         self._first_commits: dict[int, int] = {}
         """The commit index with which the leader of each term was elected."""
-        self._voters = {cluster.committed[0]: frozenset(map(member_id, NAMES[: cluster.size]))}
-        """The voters after each block, by block hash."""
+        self._commit_terms = {0: 0}
+        """The lowest term in which a leader has had each commit index."""
+        genesis = genesis_of_size(cluster.size)
+        self._members = MembersWatch(genesis=genesis, committed=[genesis], trace=Trace())
 
     def check(self, host: Host) -> None:
         """Check a member after one of its steps."""
@@ -40,29 +37,28 @@ class Watch:
         assert raft.alarm is None, f"{name} halts: {raft.alarm}"
         is_saved = host.chain.holds(log.saved_index, log.hash_at(log.saved_index))
         assert is_saved, f"{name} counts the unsaved block {log.saved_index} as saved"
-        voters = self._voters.get(log.last_tip.hash) or self._voters_at(log, log.last_index)
+        voters = self._members.after(log, log.last_index).voters
         assert voters == raft.voters, f"the voters of {name} differ from the voters in its log"
         self._check_vote(host)
+        self._check_commit_terms(host)
         if raft.leadership is not None:
             self._check_leader(raft)
             self._check_matches(raft, raft.leadership)
 
-    def _voters_at(self, log: Log, index: int) -> frozenset[MemberId]:
-        """Derive the voters from the blocks, without the log's roster."""
-        known = index
-        while log.hash_at(known) not in self._voters:
-            known -= 1
-        voters = self._voters[log.hash_at(known)]
-        for block in map(log.block, range(known + 1, index + 1)):
-            if is_membership_change(block):
-                change = recorded_change(block).change
-                assert isinstance(change, Change), "a walk changes only members"
-                if change.kind is ChangeKind.PROMOTE:
-                    voters |= {change.member.public_key}
-                elif change.kind is ChangeKind.REMOVE:
-                    voters -= {change.member.public_key}
-            self._voters[block.hash] = voters
-        return voters
+    def _check_commit_terms(self, host: Host) -> None:
+        """Check that a member is past the terms whose leaders can lack its committed blocks."""
+        raft = host.running
+        saved = host.chain.hard_state
+        index = raft.log.commit_index
+        if self._cluster.leaders.get(raft.term) == raft.member:
+            while self._commit_terms.get(index, raft.term + 1) > raft.term:
+                self._commit_terms[index] = raft.term
+                index -= 1
+        in_memory = raft.term, raft.log.commit_index
+        for term, index in (in_memory, raft.known_commits, (saved.term, saved.commit_index)):
+            assert term >= self._commit_terms[index], (
+                f"{host.name} has block {index} committed in term {term}, before any leader had"
+            )
 
     def _check_vote(self, host: Host) -> None:
         """Check that a member votes once per term, and for an up-to-date log (paper §5.4.1)."""

@@ -1,6 +1,7 @@
 """The conditions that seeds draw, the operator that acts on alarms, and known signatures."""
 
 import gc
+import re
 from itertools import count
 
 import pytest
@@ -31,7 +32,7 @@ def test_a_message_takes_half_a_round_trip_and_its_transmission_time():
     arrivals_us = []
     world.network._deliver = lambda *_: arrivals_us.append(world.queue.now_us)
     for _ in range(2):
-        world.network.send(0, 1, Channel.BULK, bytes(int(scenario.conditions.bytes_per_s)))
+        world.network.send(0, 1, Channel.BULK, bytes(int(scenario.conditions.bytes_per_s)), bytes)
     world.queue.run_until(3_000_000)
     one_way_us = world.network.one_way_us(0, 1)
     assert 0 < one_way_us <= scenario.conditions.round_trip_us // 2
@@ -81,7 +82,9 @@ def test_only_a_rejoin_extends_the_deadline_of_the_membership(monkeypatch, rejoi
 
     monkeypatch.setattr(Administrator, "is_settled", property(is_settled))
     result = simulate(Scenario(0, nodes=3, seconds=0.001, profile="membership", clients=1))
-    assert f"has not converged {within_s} s after healing" in result.violation
+    assert re.search(
+        f"has not converged .* after healing and waiting {within_s} s", result.violation
+    )
 
 
 @pytest.mark.parametrize(("seconds", "collects"), [(6.0, False), (60.0, True)])

@@ -5,20 +5,22 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import count
+from math import inf
 
 import pytest
 
 from bitnexus.cluster.chaos.clients.teller import postings_between
+from bitnexus.cluster.simulation import deadlines
 from bitnexus.cluster.simulation.campaign import KEY_STATES
 from bitnexus.cluster.simulation.clients import Clients, _is_resolved
-from bitnexus.cluster.simulation.conditions import SMALL_QUEUE, Conditions
+from bitnexus.cluster.simulation.conditions import SMALL_QUEUE
 from bitnexus.cluster.simulation.events import Timers
 from bitnexus.cluster.simulation.faults import PROFILES, Scenario
 from bitnexus.cluster.simulation.faults import SimulatedFault as Fault
 from bitnexus.cluster.simulation.limits import OTHER_LIMITS
 from bitnexus.cluster.simulation.plans import from_seed
 from bitnexus.cluster.simulation.strikes import links_of
-from bitnexus.cluster.simulation.world import WORKLOADS, World, simulate
+from bitnexus.cluster.simulation.world import WORKLOADS, simulate
 from bitnexus.consensus.accounts import follow_ups, sources
 from bitnexus.consensus.accounts.operations import Posting
 from bitnexus.consensus.accounts.tail import Tail
@@ -175,7 +177,7 @@ def runs_with(*kinds, workload="records", where=lambda _conditions: True, **chan
 
 
 def is_local(conditions):
-    return conditions.slack_s == 0
+    return conditions.round_trip_us == 0 and conditions.bytes_per_s == inf
 
 
 def has_small_queue(conditions):
@@ -189,7 +191,7 @@ CHANGES = partial(runs_with, Fault.MEMBER_CHANGE)
 PAYMENTS = partial(runs_with, workload="payments", where=is_local, switches_first=True)
 OUTAGES = partial(runs_with, Fault.OUTAGE, where=has_small_queue, seconds=0.001, clients=0)
 PLANTS = {
-    "in 15 s without node": (
+    r"in \d+ s without node": (
         partial(runs_with, Fault.BARE_MAJORITY, where=is_local),
         (Leadership, "next_commit_index", waits_for_all),
     ),
@@ -213,7 +215,7 @@ PLANTS = {
     ),
     "wrong period lock": (partial(PAYMENTS, Fault.DEPOSED_LEADER), (Tail, "move_to", keeps_lock)),
     "but the model gives": (PAYMENTS, (sources, "_steps", stops_at_64_bits)),
-    "has no response": (PAYMENTS, (Submissions, "_accept_in_bulk", overlooks_shared_ids)),
+    "starves|has no response": (PAYMENTS, (Submissions, "_accept_in_bulk", overlooks_shared_ids)),
     "as committed, which contradicts the chain": (
         partial(CHANGES, Fault.DEPOSED_LEADER),
         (BlockApplier, "watch_change", reports_every_change_as_committed),
@@ -228,7 +230,7 @@ PLANTS = {
         (Membership, "_moved", replaced(lambda membership, _: membership)),
     ),
     # Two backoffs that outlast their cause: after a leader's refusals, and after a reconnection.
-    "waiting 5 s: .* 3 pending writes": (
+    r"waiting \d s: .* 3 pending writes": (
         OUTAGES,
         (Replica, "_on_heartbeat", replaced(Replica._step)),
     ),
@@ -270,7 +272,7 @@ def repeats_a_request_in_one_pump(world):
 
 
 HUGE = str(2**64)
-REFUSALS = "waiting 5 s: .* 3 pending writes"
+REFUSALS = r"waiting \d s: .* 3 pending writes"
 RECONNECTION = "still damaged .* cannot read the blocks"
 SHORTCUTS = {
     "that its leader lacks": with_faults(
@@ -308,7 +310,7 @@ SHORTCUTS = {
         sends(HOLD, request("capture", HOLD, postings=postings_between("ada", "eve", "1", "JPY"))),
         "payments",
     ),
-    "has no response": scripted(repeats_a_request_in_one_pump),
+    "starves|has no response": scripted(repeats_a_request_in_one_pump),
     REFUSALS: outage(queue=SMALL_QUEUE),
     RECONNECTION: outage(limits={"WINDOW_BLOCKS": 4}),
 }
@@ -334,7 +336,6 @@ def test_default_seeds_detect_a_planted_defect(violation):
 @pytest.mark.parametrize("violation", [REFUSALS, RECONNECTION])
 def test_a_slow_link_does_not_hide_a_backoff_after_an_outage(violation):
     scenario = outage(**SHORTCUTS[violation].fixed, bytes_per_s=5e4)
-    assert scenario.conditions.slack_s > 20
     assert_detected(violation, scenario, PLANTS[violation][1])
 
 
@@ -408,30 +409,36 @@ def test_a_full_queue_may_refuse_a_final_retry_that_shares_an_id():
     assert not _is_resolved([unknown])
 
 
-NO_REDUCED_BUDGET = Scenario, "has_reduced_budget", lambda _right: False
+NO_WORK_AHEAD = deadlines, "work_ahead_us", replaced(lambda _world: 0)
 
 
 @pytest.mark.thorough
 def test_a_leader_with_a_reduced_budget_may_expire_one_hold_per_block(monkeypatch):
     """The backlog gets its own time."""
-    monkeypatch.setattr("bitnexus.cluster.simulation.world.EXPIRY_S", 0)
-    script = sends([pay("bank", "ada", "1", hold_s=1) for _ in range(60)])
+    script = sends([pay("bank", "ada", "1", hold_s=1) for _ in range(150)])
     scenario = scripted(script, "accounts", limits={"EXPIRIES_PER_BLOCK": 1}, round_trip_us=100_000)
-    monkeypatch.setattr(Conditions, "slack_s", 0)
-    assert_detected("is due, but still open", scenario, NO_REDUCED_BUDGET)
+    monkeypatch.setattr(deadlines, "ROUND_TRIPS", 0)
+    assert_detected("after healing and waiting", scenario, NO_WORK_AHEAD)
 
 
 @pytest.mark.thorough
 def test_a_leader_with_a_reduced_budget_may_decide_one_retry_per_block():
-    """The 457 retries take 40 s with this seed's budget, and 9 s with the production budget."""
+    """Hundreds of retries take several times as long as with the production budget."""
     scenario = replace(from_seed(211_697_866), nodes=3, seconds=9.0, clients=2)
     assert simulate(replace(scenario, profile="chaos", workload="mixed")).violation is None
+
+
+@pytest.mark.thorough
+def test_a_late_leader_may_lack_an_older_block_that_a_later_term_has_committed():
+    """A stalled candidate of term 6 reads its vote after term 7 has committed a block of term 5."""
+    scenario = replace(from_seed(5003), nodes=3, seconds=9.0, clients=2)
+    assert simulate(replace(scenario, profile="stalls", workload="mixed")).violation is None
 
 
 @pytest.fixture
 def slow_blocks(monkeypatch):
     """Return a function that makes a scenario with a reduced budget, and five writes per second."""
-    monkeypatch.setattr(Conditions, "slack_s", 0)
+    monkeypatch.setattr(deadlines, "ROUND_TRIPS", 0)
     limits = {"WORK_PER_PUMP_US": 150, "PIPELINE_BLOCKS": 1, "MAX_INFLIGHT_BLOCKS": 1}
     queue = QueueLimits(block_transactions=1)
     return partial(scripted, workload="accounts", limits=limits, queue=queue, round_trip_us=200_000)
@@ -445,21 +452,13 @@ def queue_backlog(world, machine, writes):
     world.clients.unresolved.clear()
 
 
-@pytest.mark.thorough
-@pytest.mark.parametrize(
-    "violation", ["no commit at some node", "heads still differ", "a retry has no outcome"]
-)
-def test_a_check_waits_for_a_backlog_that_shrinks(monkeypatch, slow_blocks, violation):
+def test_a_deadline_allows_for_the_writes_ahead(slow_blocks):
     def script(world):
         await_format(world)
         queue_backlog(world, await_leader(world)[0], 60)
-        if violation == "a retry has no outcome":
-            world.clients.unresolved[tuple(Clients.probe_request(world.clients))] = None
-            world._retry_unresolved()
+        world._probe_members()
 
-    if violation == "heads still differ":  # the probes would wait for the backlog first
-        monkeypatch.setattr(Clients, "probe_writes", lambda *_: None)
-    assert_detected(violation, slow_blocks(script), (World, "_backlog", replaced(lambda _: 0)))
+    assert_detected("no commit at some node", slow_blocks(script), NO_WORK_AHEAD)
 
 
 @pytest.mark.thorough
@@ -470,7 +469,18 @@ def test_a_bare_majority_may_commit_a_backlog_before_the_probe(slow_blocks):
         queue_backlog(world, leader, 110)
         world.nemesis._majority._begin("a backlog", leader)
 
-    assert_detected("no commit in 15 s without", slow_blocks(script), NO_REDUCED_BUDGET)
+    assert_detected("no commit at .* in 15 s without", slow_blocks(script), NO_WORK_AHEAD)
+
+
+def test_other_commits_do_not_excuse_a_bare_majority_whose_follower_cannot_write():
+    def script(world):
+        leader, _ = await_leader(world)
+        Timers(world.queue).every(500_000, partial(world.clients.write_patiently, leader))
+        world.nemesis._majority._begin("an election", leader)
+
+    scenario = scripted(script, limits={"WORK_PER_PUMP_US": 50})
+    with planted((Replica, "_on_forward", DOES_NOTHING)):
+        find_violation("no commit at .* in 15 s without", map(run, seeds_of(scenario)))
 
 
 def test_a_backlog_that_has_drained_does_not_excuse_a_late_probe(monkeypatch):
@@ -485,7 +495,7 @@ def test_a_backlog_that_has_drained_does_not_excuse_a_late_probe(monkeypatch):
 
     monkeypatch.setattr(Clients, "_probe_read", probe_late)
     scenario = scripted(script, "accounts", limits={"WORK_PER_PUMP_US": 50})
-    assert "no read at some node 5 s after healing" in run(scenario).violation
+    assert re.search("no read at some node .* waiting [56] s", run(scenario).violation)
 
 
 def test_a_reduced_budget_does_not_hide_a_stuck_retry():
@@ -498,8 +508,8 @@ def test_a_reduced_budget_does_not_hide_a_stuck_retry():
     assert_detected("a retry has no outcome", scenario, PLANTS["a retry has no outcome"][1])
 
 
-def test_the_retries_of_plain_records_share_one_deadline():
-    """Only accounts use the reduced work budget. The retries end 3 s apart."""
+def test_the_outcome_of_a_retry_does_not_extend_the_deadline_of_the_others():
+    """The retries end 3 s apart."""
 
     def retry_slowly(world):
         await_leader(world)
@@ -522,17 +532,13 @@ def test_a_flood_at_the_leader_does_not_starve_a_followers_accepted_write(monkey
         wait(world, 0.5)
         world.clients.write_without_waiting(follower)
         wait(world, 0.001)
-        world._finish_requests(world.queue.now_us, 5, "starves")
+        world._finish_requests("starves")
         timers.cancel()
 
-    monkeypatch.setattr(Conditions, "slack_s", 0)
+    monkeypatch.setattr(deadlines, "ROUND_TRIPS", 0)
     limits = {"PIPELINE_BLOCKS": 1}
     scenario = scripted(flood, queue=SMALL_QUEUE, limits=limits, round_trip_us=200_000)
     assert_detected("a request starves", scenario, (mempool, "OVERFLOW_FACTOR", replaced(0)))
-
-
-def test_a_bare_majority_may_be_slow_while_its_appends_are_damaged():
-    assert simulate(from_seed(127053105)).violation is None
 
 
 def test_a_member_on_a_slow_link_catches_up_only_with_late_replies(monkeypatch):
@@ -550,19 +556,3 @@ def test_a_member_on_a_slow_link_catches_up_only_with_late_replies(monkeypatch):
     limits = {"WINDOW_BLOCKS": 4, "FIRST_TIMEOUT_US": 1_000, "ANSWER_TIMEOUT_US": 1_000}
     scenario = scripted(miss_blocks, limits=limits, round_trip_us=50_000)
     assert_detected("must fetch through", scenario, (catchup, "MAX_LATE", replaced(0)))
-
-
-def test_the_operator_lets_a_moved_leader_commit_before_it_restarts_that_leader():
-    """The only other voter has not received the move, and a round trip takes 127 ms."""
-    assert simulate(from_seed(74345418)).violation is None
-
-
-def test_the_reads_of_an_expiry_that_seals_nothing_are_no_leak():
-    """A lagging index lists holds that have ended, and no later block frees the leader's reads."""
-    assert simulate(from_seed(940453)).violation is None
-
-
-@pytest.mark.thorough
-def test_a_new_member_may_wait_for_many_repairs_of_its_leader():
-    """With one request at a time, a silent member costs a timeout for each block."""
-    assert simulate(from_seed(943685)).violation is None

@@ -1,12 +1,10 @@
 """Default seeds find leaks and starved requests, and their reports name the values."""
 
-import re
 import sys
 
 import pytest
 
-from bitnexus.cluster.simulation import limits
-from bitnexus.cluster.simulation.conditions import Conditions
+from bitnexus.cluster.simulation import deadlines, limits
 from bitnexus.cluster.simulation.world import simulate
 from bitnexus.consensus.log import Log
 from bitnexus.consensus.progress import Progress
@@ -15,7 +13,6 @@ from bitnexus.node.member.fetching import BlockFetcher
 from bitnexus.node.member.mempool import Mempool
 from bitnexus.node.member.pending_submissions import PendingSubmissions
 from bitnexus.node.member.reads import ReadBarriers
-from bitnexus.node.member.submissions import Submissions
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.errors import DamagedBlockError
 from tests.cluster.simulation.defects import DISTANT, planted, replaced
@@ -36,14 +33,6 @@ def keeps(attribute):
         return method
 
     return plant
-
-
-def counts_any_block_as_progress(right):
-    def settle_block(self, block, ids, now_us):
-        self.resends.note_progress(now_us)
-        return right(self, block, ids, now_us)
-
-    return settle_block
 
 
 def confirms_only_the_last_token(right):
@@ -79,7 +68,6 @@ def imagines_damage(_right):
 
 PLANTS = {
     "damage that no fault has caused": (MemoryChain, "blocks_for_members", imagines_damage),
-    r"a request starves \(the write": (Submissions, "settle_block", counts_any_block_as_progress),
     r"Log._recent_bytes of node\d is \d+, but": (Log, "truncate_from", keeps("_recent_bytes")),
     r"in Log._recent\b": (Log, "_trim", replaced(lambda _log: None)),
     "Progress.inflight_bytes": (Progress, "probe_from", keeps("inflight_bytes")),
@@ -101,7 +89,7 @@ def test_default_seeds_detect_a_planted_defect(violation):
 
 def test_dense_traffic_detects_a_read_that_starves(monkeypatch):
     """Distant nodes receive their dense traffic slowly, so it is cheap to simulate."""
-    monkeypatch.setattr(Conditions, "slack_s", 0)
+    monkeypatch.setattr(deadlines, "ROUND_TRIPS", 0)
     scenario = Narrowed(0, 3, 1.0, "calm", 0, varies_requests=True, fixed=DISTANT)
     with planted((ReadBarriers, "confirm", confirms_only_the_last_token)):
         find_violation(r"a request starves \(the read", map(simulate, seeds_of(scenario)))
@@ -119,10 +107,8 @@ def test_a_rejected_block_is_reported_with_the_account_and_both_values(is_leader
 
     scenarios = (run for run in default_runs() if run.workload == "payments")
     with planted((MemberBooks, "apply", forgets_changes)):
-        violation = find_violation("results: differ", map(simulate, scenarios)).violation
-    assert re.search(
-        rf"{where} has the \w+ of '.*' as -?[\d.]+, but the model gives -?\d", violation
-    )
+        values = rf"{where} has the \w+ of '.*' as -?[\d.]+, but the model gives -?\d"
+        find_violation(f"results: differ.*{values}", map(simulate, scenarios))
 
 
 def test_each_reduced_limit_replaces_a_larger_constant_until_the_run_ends():

@@ -36,7 +36,7 @@ def repeat_a_request_in_a_later_term():
     wait()
     leader, follower, third = sorted(world.machines, key=lambda m: not m.running.raft.leadership)
     with mock.patch.object(follower, "transmit", wraps=follower.transmit) as transmit:
-        world.clients.probe([follower])
+        world.clients.probe_reads([follower])
         wait()
     sent = [call.args[-1] for call in transmit.call_args_list]
     (request,) = [message for message in sent if isinstance(message, ReadRequest)]

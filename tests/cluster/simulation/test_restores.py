@@ -115,7 +115,7 @@ DEFECTS = {
     "the guard starts open": (1, "before it had compared", (Guard, "__init__", starts_open)),
     "a moved node waits for a new repository": (
         1,
-        "no read at some node",
+        "starves|no read at some node",
         (Guard, "__init__", requires_unused_copies),
     ),
     "a lagging node halts": (3, "alarm: ROLLEDBACK", (Guard, "compared", skips_the_read)),

@@ -239,7 +239,7 @@ def test_reset_links_lose_only_messages_in_flight():
     world = world_of(one_fault(FaultKind.RESET_LINKS, every_s=0.5))
     until(world, 2.001)
     assert is_cut_off(world.machines[VICTIM], world)
-    world.network.send(VICTIM, 1, Channel.CONTROL, b"lost")
+    world.network.send(VICTIM, 1, Channel.CONTROL, b"lost", bytes)
     until(world, 2.1)
     assert not is_cut_off(world.machines[VICTIM], world)
     until(world, 5.5)

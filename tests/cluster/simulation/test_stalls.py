@@ -78,7 +78,7 @@ def test_leader_without_a_stall_budget_is_replaced_like_a_paused_leader(seed):
 
 def test_a_stall_after_a_read_repeats_the_heartbeats_of_all_followers():
     world, leader = led_world(0)
-    world.clients.probe([leader])
+    world.clients.probe_reads([leader])
     world.queue.run_until(world.queue.now_us + 5_000)
     leader.stall(3 * SECOND_US)
     world.queue.run_until(world.queue.now_us + 2 * SECOND_US)
@@ -112,7 +112,7 @@ def test_simulator_finds_a_repeated_heartbeat_that_confirms_a_later_read():
         others = [number for number in range(3) if number != leader.number]
         world.network.cut(one for n in others for one in ((n, leader.number), (leader.number, n)))
         world.queue.run_until(world.queue.now_us + 2_900_000)
-        world.clients.probe([leader])
+        world.clients.probe_reads([leader])
         world.queue.run_until(world.queue.now_us + SECOND_US)
 
     read_at_a_deposed_leader()

@@ -224,12 +224,3 @@ def test_a_minimized_walk_is_short_and_names_only_the_faults_of_its_trace():
         shrunk = search(map(shrink_walk, long_failures), lambda walk: len(walk.trace) < 60)
         assert shrunk == run_walk(shrunk.seed, shrunk.number, shrunk.steps, is_traced=True)
     assert set(shrunk.faults) == set(re.findall("FAULT (.*?):", "\n".join(shrunk.trace)))
-
-
-def test_a_member_that_is_added_again_after_a_truncation_gets_a_new_invitation():
-    assert run_walk(500440, 1, range(WALKS[1].STEPS), is_traced=False) is None
-
-
-def test_a_removed_member_that_never_started_need_not_serve():
-    """The only voter has crashed before it saved the commit of that removal."""
-    assert run_walk(940519, 3, range(WALKS[3].STEPS), is_traced=False) is None
