@@ -3,9 +3,10 @@
 A deadline is fixed when the request begins, so progress on other work never extends it. It allows
 `STEP_S` and `ROUND_TRIPS` for elections and timeouts, and the time in which the seed's network and
 limits can process the work ahead: the accepted writes, the holds that expire meanwhile, the blocks
-that the slowest node has not applied, and the damaged blocks.
+that the slowest node has yet to be sent or to apply, and the damaged blocks.
 """
 
+from itertools import chain
 from math import ceil
 from typing import Final
 
@@ -47,7 +48,10 @@ def work_ahead_us(world: Stage) -> int:
     conditions, committed = world.scenario.conditions, world.watch.committed
     machines = [machine for machine in world.machines if machine.in_service]
     members = [up for machine in machines if (up := machine.replica) and not up.raft.removed_at]
-    unapplied = committed[min((up.applied_index + 1 for up in members), default=1) :]
+    followers = [up.raft.leadership.followers.values() for up in members if up.raft.leadership]
+    next_indexes = [progress.next_index for progress in chain(*followers)]
+    next_indexes += [up.applied_index + 1 for up in members]
+    unapplied = committed[min(next_indexes, default=1) :]
     time_us = max(WALL_US + world.queue.now_us, committed[-1].timestamp_us)
     operations = len(world.watch.replay.overdue(time_us + STEP_S * MICROS_PER_SECOND))
     operations += sum(up.load.waiting + up.load.queued for up in members)

@@ -500,9 +500,7 @@ class Machine:
     def transmit(self, target: MemberId, channel: Channel, message: AnyMessage) -> None:
         """Send a message. Like the real transport, drop it if `target` is not a peer."""
         address = self.peers.get(target)
-        if address is None:
-            self._world.trace.coverage["messages to unknown peers"] += 1
-        else:
+        if address is not None:
             self._world.send(self, target, address, channel, message)
 
     def _connect_peers(self) -> None:
