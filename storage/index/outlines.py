@@ -4,12 +4,19 @@ The types here are prefixes of the types in `consensus.accounts`. msgspec skips 
 without creating objects, which takes half the time of `decode_decisions`.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from itertools import compress
 from typing import Any, Final, get_args
 
 import msgspec
 
-from bitnexus.consensus.accounts.operations import FollowUp, Open, RecordTerms, TransferTerms
+from bitnexus.consensus.accounts.operations import (
+    FORCE_MARK,
+    FollowUp,
+    Open,
+    RecordTerms,
+    TransferTerms,
+)
 from bitnexus.consensus.accounts.results import Amounts, DeclineFacts, PeriodLock, StatusChange
 from bitnexus.consensus.decisions import EFFECTIVE, SALT_BYTES, decode_all_stored
 from bitnexus.consensus.payload import as_array
@@ -62,15 +69,34 @@ class AccountOutline(AccountName, array_like=True, gc=False, tag=1):
     held: int
 
 
-_Other = StatusChange | DeclineFacts | Amounts | PeriodLock | str
-Part = AccountName | _Other
-"""A result, or the author."""
+_Other = StatusChange | DeclineFacts | Amounts | PeriodLock
+_OTHER_TYPES: Final = frozenset(get_args(_Other))
+
+
+class DecisionOutlines[State](msgspec.Struct, gc=False):
+    """The decisions of a block as columns, in the order of the block."""
+
+    first: int
+    """The position of the first decision."""
+    operations: list[OperationOutline]
+    has_force_mark: bool
+    """False if no operation can be forced. One search is four times as fast as one for each."""
+    declined: list[int]
+    """The positions of the declined decisions."""
+    states: list[State]
+    state_positions: list[int]
+    """The position of each state's decision."""
+    others: list[tuple[int, _Other]]
+    """The other results, each after the position of its decision."""
+
 
 _OUTLINES: Final = msgspec.msgpack.Decoder(list[Outline])
 _OPERATIONS: Final = msgspec.msgpack.Decoder(list[OperationOutline])
-_PARTS: Final = msgspec.msgpack.Decoder(list[Part], strict=False)
-_PARTS_WITH_UNITS: Final = msgspec.msgpack.Decoder(list[AccountOutline | _Other], strict=False)
-"""Without `strict`, both decoders convert decimal text to integers, like `decode_decision`."""
+_PARTS: Final[dict[type, msgspec.msgpack.Decoder[Any]]] = {
+    AccountName: msgspec.msgpack.Decoder(list[AccountName | _Other | str], strict=False),
+    AccountOutline: msgspec.msgpack.Decoder(list[AccountOutline | _Other | str], strict=False),
+}
+"""The decoders of results and authors. Without `strict`, they convert decimal text to integers."""
 
 
 def outlines_of(records: Sequence[bytes]) -> list[Outline]:
@@ -78,19 +104,23 @@ def outlines_of(records: Sequence[bytes]) -> list[Outline]:
     return _OUTLINES.decode(as_array(list(records)))
 
 
-def decision_outlines(
-    decisions: Sequence[bytes], *, with_units: bool = False
-) -> Iterator[tuple[OperationOutline, bool, list[Part]]]:
-    """Yield each verified decision's operation, whether it was accepted, and its other parts.
-
-    An account's state is an `AccountOutline` if `with_units`, and otherwise only an `AccountName`.
-    """
-    stored = decode_all_stored(decisions)
-    requests = [decision.parts.pop(0)[SALT_BYTES:] for decision in stored]
+def decision_outlines[State: AccountName](
+    transactions: Sequence[bytes], first: int, shape: type[State]
+) -> DecisionOutlines[State]:
+    """Decode a verified block's decisions from position `first`, with its states as `shape`."""
+    stored = decode_all_stored(transactions[first:])
+    requests = as_array([decision.parts.pop(0)[SALT_BYTES:] for decision in stored])
     encoded = [part[SALT_BYTES:] for decision in stored for part in decision.parts]
-    parts: list[Any] = (_PARTS_WITH_UNITS if with_units else _PARTS).decode(as_array(encoded))
-    end = 0
-    for decision, operation in zip(stored, _OPERATIONS.decode(as_array(requests)), strict=True):
-        start = end
-        end += len(decision.parts)
-        yield operation, decision.verdict in EFFECTIVE, parts[start:end]
+    positions = [at for at, decision in enumerate(stored, first) for _ in decision.parts]
+    parts = _PARTS[shape].decode(as_array(encoded))
+    is_state = [type(part) is shape for part in parts]
+    is_other = map(_OTHER_TYPES.__contains__, map(type, parts))
+    return DecisionOutlines(
+        first=first,
+        operations=_OPERATIONS.decode(requests),
+        has_force_mark=FORCE_MARK in requests,
+        declined=[at for at, found in enumerate(stored, first) if found.verdict not in EFFECTIVE],
+        states=list(compress(parts, is_state)),
+        state_positions=list(compress(positions, is_state)),
+        others=list(compress(zip(positions, parts, strict=True), is_other)),
+    )

@@ -7,6 +7,7 @@ import pytest
 from bitnexus.storage.dates import index as date_index
 from bitnexus.storage.dates import tree
 from bitnexus.storage.dates.index import LAST_DAY, day_number
+from bitnexus.storage.index.outlines import AccountOutline
 from tests.node.proofs.reopenings import NAMES, PERIODS, events_in, first_lock, generated
 from tests.storage.dates.stage import build, opened
 
@@ -55,8 +56,8 @@ def test_ten_times_the_history_needs_at_most_one_more_record(tmp_path):
             for day in range(1, days + 1):
                 for position in range(20):
                     version = (day - 1) * 20 + position + 1
-                    record = dates._next_version("ada", version, 2 * day, position)
-                    record.append(tree.make_row((day, 2 * day, position), amount=1))
+                    state = AccountOutline("ada", "EUR", 2, version, 1, 0, 0)
+                    dates._add_entries(2 * day, [position], [state], [day] * 20, {})
                 for position, through in enumerate((day, 0, day)):
                     dates._closings.add((through, 2 * day + 1, position))
             dates._store_closings()
