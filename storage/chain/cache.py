@@ -39,12 +39,12 @@ class BlockCache:
         """The estimated memory use of the cached blocks."""
         return self._size_bytes
 
-    def get(self, index: int, generation: int) -> Block | None:
+    def get(self, index: int, generation: int | None = None) -> Block | None:
         """Return the cached block at `index`, or None on a miss or if `generation` is stale."""
         if index not in self._blocks:  # a miss needs no lock
             return None
         with self._lock:
-            if not self._is_open or generation != self._generation:
+            if not self._is_open or generation not in {None, self._generation}:
                 return None
             block = self._blocks.get(index)
             if block is not None:

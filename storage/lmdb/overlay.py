@@ -42,7 +42,7 @@ class _Transaction:
 
     def get(self, key: bytes, default: bytes | None = None, db: _Database = None) -> bytes | None:
         rows = self._overlay.rows[db]
-        value = rows[key] if key in rows else self._stored.get(key, db=db)
+        value = rows[key] if key in rows else self._stored.get(key, None, db)
         return default if value is None else value
 
     def put(self, key: bytes, value: bytes, db: _Database = None, **_hints: bool) -> None:
