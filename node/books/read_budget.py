@@ -6,6 +6,7 @@ decision that is read on its behalf, such as the original of a follow-up.
 
 import asyncio
 from contextvars import ContextVar
+from math import inf
 from time import monotonic
 from typing import Any, Final
 
@@ -40,6 +41,14 @@ async def charge(size_bytes: int) -> None:
         await asyncio.sleep(0)
     if has_ended or end_s is None:
         _STEP_END_S.set(monotonic() + STEP_S)
+
+
+def charge_decoded(size_bytes: int) -> None:
+    """Count bytes that the task has decoded. If they end a step, the next `charge` yields."""
+    before = _READ_BYTES.get()
+    _READ_BYTES.set(before + size_bytes)
+    if before % STEP_BYTES + size_bytes >= STEP_BYTES:
+        _STEP_END_S.set(-inf)
 
 
 def charged_bytes() -> int:
