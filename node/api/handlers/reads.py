@@ -9,8 +9,8 @@ not applied yet, the node waits, because the client may have learned the size fr
 
 import re
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
@@ -70,7 +70,7 @@ from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.shapes import BlockPage, HistoryPage, TotalsPage, User, UserPage
 from bitnexus.node.protocol.totals import Totals
 from bitnexus.node.runtime.node import Node
-from bitnexus.node.system.limits.fair_scheduling import FairSemaphore, NoSlotError
+from bitnexus.node.system.limits.fair_scheduling import FairSemaphore, NoSlotError, Slot
 from bitnexus.storage.errors import BlockNotFoundError
 from bitnexus.storage.index.recent import Place
 
@@ -453,20 +453,27 @@ async def refuse_other_spelling(node: Node, user_id: str) -> None:
         raise fault_error(ProblemKind.INVALID_REQUEST, "path.user_id", fault)
 
 
-@asynccontextmanager
-async def slot(
-    slots: FairSemaphore, request: ApiRequest, timeout_ms: int = DEFAULT_TIMEOUT_MS
-) -> AsyncIterator[None]:
+def slot(slots: FairSemaphore, request: ApiRequest, timeout_ms: int = DEFAULT_TIMEOUT_MS) -> Slot:
     """Hold one of `slots` while building a large response. Raises ProblemError on timeout."""
-    request.trace.enter("queue")
-    try:
-        async with slots.take(request.source, timeout_s=timeout_ms / 1000):
-            request.trace.enter("work")
-            yield
-    except NoSlotError as error:
-        detail = f"too many concurrent large reads: {error}; retry, or try another node"
-        problem = make_problem(ProblemKind.UNAVAILABLE, detail, retry_after_s=back_off_s())
-        raise ProblemError(problem) from None
+    return _RequestSlot(slots, request, timeout_ms)
+
+
+class _RequestSlot(Slot):
+    """A slot that records its wait in the request's trace, and reports a timeout as a problem."""
+
+    def __init__(self, slots: FairSemaphore, request: ApiRequest, timeout_ms: int) -> None:
+        super().__init__(slots, request.source, timeout_ms / 1000)
+        self._trace = request.trace
+
+    async def __aenter__(self) -> None:
+        self._trace.enter("queue")
+        try:
+            await super().__aenter__()
+        except NoSlotError as error:
+            detail = f"too many concurrent large reads: {error}; retry, or try another node"
+            problem = make_problem(ProblemKind.UNAVAILABLE, detail, retry_after_s=back_off_s())
+            raise ProblemError(problem) from None
+        self._trace.enter("work")
 
 
 async def _history_page(

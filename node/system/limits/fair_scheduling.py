@@ -24,8 +24,7 @@ reading from a connection while it waits, so that it queues at most one step. No
 import asyncio
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from heapq import heappop, heappush
 from typing import Any, Final
@@ -316,20 +315,23 @@ class FairSemaphore:
         """The number of tasks waiting for a slot."""
         return len(self._queue)
 
-    @asynccontextmanager
-    async def take(self, source: str, *, timeout_s: float | None = None) -> AsyncIterator[None]:
+    def take(self, source: str, *, timeout_s: float | None = None) -> Slot:
         """Hold a slot during the `async with` block. Raises NoSlotError on timeout."""
+        return Slot(self, source, timeout_s)
+
+    async def acquire(self, source: str, timeout_s: float | None) -> float:
+        """Wait for a slot, and return the time to pass to `release`. Raises NoSlotError."""
         if self._free:  # a slot is free only while no task waits
             self._free -= 1
         else:
             await self._wait(source, timeout_s)
-        began_s = self._clock()
-        try:
-            yield
-        finally:
-            self._queue.charge(source, self._clock() - began_s)
-            self._free += 1
-            self._serve()
+        return self._clock()
+
+    def release(self, source: str, began_s: float) -> None:
+        """Free a slot, and charge its time to the source."""
+        self._queue.charge(source, self._clock() - began_s)
+        self._free += 1
+        self._serve()
 
     async def _wait(self, source: str, timeout_s: float | None) -> None:
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -352,3 +354,18 @@ class FairSemaphore:
             if not turn.done():  # Otherwise the waiting task was cancelled.
                 turn.set_result(None)
                 self._free -= 1
+
+
+class Slot:
+    """Holds one slot of a `FairSemaphore`, at a fraction of the cost of an async generator."""
+
+    def __init__(self, slots: FairSemaphore, source: str, timeout_s: float | None) -> None:
+        self._slots = slots
+        self._source = source
+        self._timeout_s = timeout_s
+
+    async def __aenter__(self) -> None:
+        self._began_s = await self._slots.acquire(self._source, self._timeout_s)
+
+    async def __aexit__(self, *_error: object) -> None:
+        self._slots.release(self._source, self._began_s)
