@@ -5,7 +5,7 @@ from contextvars import Context
 import pytest
 
 from bitnexus.node.books import read_budget
-from bitnexus.node.books.read_budget import STEP_BYTES, STEP_S, charge
+from bitnexus.node.books.read_budget import STEP_BYTES, STEP_S, charge, charge_decoded
 
 
 @pytest.mark.parametrize(
@@ -27,3 +27,14 @@ def test_rows_at_which_a_read_yields(monkeypatch, row_bytes, row_s, expected):
     for row in range(10):
         task.run(read, row)
     assert expected == yielded
+
+
+@pytest.mark.parametrize(("size_bytes", "expected"), [(STEP_BYTES - 1, 0), (STEP_BYTES, 1)])
+def test_the_next_charge_yields_once_after_a_decoded_step(monkeypatch, size_bytes, expected):
+    monkeypatch.setattr(read_budget, "monotonic", lambda: 100.0)
+
+    def count_yields():
+        charge_decoded(size_bytes)
+        return len([*charge(0).__await__(), *charge(0).__await__()])
+
+    assert expected == Context().run(count_yields)
