@@ -106,7 +106,7 @@ def measure(
     """Yield each mutant with its outcome (`found`, `survived` or `unreached`) and a detail."""
     with TemporaryDirectory() as copy, ProcessPoolExecutor(workers, max_tasks_per_child=1) as pool:
         package = Path(copy) / "bitnexus"
-        # Without a compiled library, every rule runs in Python and can be mutated.
+        # Without the C library of 0.13.0, every rule runs in Python and can be mutated.
         ignored = shutil.ignore_patterns("*.so", "__pycache__")
         shutil.copytree(checkout / "tools/src/bitnexus", package, ignore=ignored)
         reaching = pool.submit(_find_reaching_runs, package, sample, seeds).result()
