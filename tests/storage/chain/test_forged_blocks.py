@@ -71,15 +71,17 @@ def test_forged_block_is_damaged_and_others_are_read(path, blocks, chain, index,
         for block in blocks:
             if block.index != index:
                 assert block == store.block(block.index)
+                assert block.hash == store.header(block.index).hash
         with pytest.raises(DamagedBlockError) as caught:
             store.block(index)
         assert index == caught.value.index
         with pytest.raises(DamagedBlockError) as caught:
             store.blocks(0, max_blocks=COUNT + 1, max_bytes=MIB)
         assert index == caught.value.index
-        with pytest.raises(DamagedBlockError) as caught:
-            store.stored_block(index)
-        assert index == caught.value.index
+        for read in (store.stored_block, store.header):
+            with pytest.raises(DamagedBlockError) as caught:
+                read(index)
+            assert index == caught.value.index
         assert blocks[index].hash == store.expected_hash(index)
 
 
@@ -175,6 +177,7 @@ def test_reader_follows_what_a_node_appends_and_cuts_off(path, author):
                 store.save(hard_state=None, truncate_from=cut, blocks=sealed)
                 show()
                 for block in sealed:
+                    assert block.hash == reader.header(block.index).hash
                     assert block == reader.block(block.index)
                     assert block.hash == reader.expected_hash(block.index)
                     assert block == store.stored_block(block.index)
