@@ -9,7 +9,7 @@ from bitnexus.storage.chain import journaled
 from bitnexus.storage.chain.journaled import JournaledEnvironment, journal_in
 from bitnexus.storage.chain.last_write import _marker_at
 from bitnexus.storage.chain.store import ChainStore
-from bitnexus.storage.lmdb.journal import FIRST_PAIR
+from bitnexus.storage.lmdb.journal import FIRST_PAIR, PAIRS
 from bitnexus.storage.lmdb.pages import PageFile
 from tests.node.recovery.disk_faults.chain_trials import (
     ChainTrial,
@@ -20,6 +20,9 @@ from tests.node.recovery.disk_faults.chain_trials import (
 from tests.node.recovery.disk_faults.faults import DATA_FILE, PAGE_BYTES, SECTOR_BYTES
 
 PAIR_BYTES = 2 * PAGE_BYTES
+LONG_RECORD_BLOCKS = 100
+COMMIT_BLOCKS = 120
+"""These blocks exceed `journaled.SMALL_BYTES`."""
 FIELD_BYTES = 22
 """The size of the fields with which a page of the journal begins."""
 
@@ -58,10 +61,13 @@ class JournaledChain(SavedChain):
             self.file.record()
         elif self.case != "killed":
             is_record = self.case == "torn record"
-            self.interrupted = workload.draw("append", 2 if is_record else 100)
+            record_blocks = LONG_RECORD_BLOCKS if self.seed // 4 % 4 == 2 else 2
+            count = record_blocks if is_record else COMMIT_BLOCKS
+            self.interrupted = workload.draw("append", count)
             chain.save(**self.interrupted.arguments)
             before, after = self.file.content, self.file.path.read_bytes()
-            unit_bytes = SECTOR_BYTES if is_record else PAGE_BYTES
+            assert is_record or before[: 2 * PAGE_BYTES] != after[: 2 * PAGE_BYTES], "no commit"
+            unit_bytes = SECTOR_BYTES if count == 2 else PAGE_BYTES
             self.file.path.write_bytes(torn(workload.random, before, after, unit_bytes))
             self.file.record()
 
@@ -78,14 +84,18 @@ def torn(random, before, after, unit_bytes):
 
 
 def map_journal(file):
-    """Add the journal's pages to a mapped file. Return the end of those that a start reads."""
+    """Add the journal's pages to a mapped file. Return the end of those that a start reads.
+
+    A start also reads the intact beginning of a torn record. If the file ends there, it looks the
+    same as if that record had been complete and acknowledged.
+    """
     pages = PageFile(file.path.parent)
     place = _marker_at(pages, pages.newest_meta().root).journal
     if place is None:
         return 0
     journal = journal_in(pages, place)
-    journal.read()
-    end = place.offset + journal.used_bytes + (FIRST_PAIR + 1) * PAIR_BYTES
+    missing = (pair for pair in range(FIRST_PAIR, PAIRS) if not journal._find_page(pair))
+    end = place.offset + (next(missing, PAIRS - 1) + 1) * PAIR_BYTES
     for start in range(place.offset, end, PAGE_BYTES):
         file.places[start // PAGE_BYTES] = "journal"
         file.structure += range(start, start + FIELD_BYTES)

@@ -119,6 +119,18 @@ def test_a_fault_of_one_page_of_the_journal_needs_no_repair(base, seed):
     assert outcomes_of(findings) == {"unchanged"}
 
 
+def test_a_cut_is_refused_only_if_it_can_hide_a_record(base):
+    """This seed has a long torn record, whose first pages are intact."""
+    trial = JournalTrial(JournaledChain(base, 73), is_large=True)
+    end = (
+        max(page for page, place in trial.file.places.items() if place == "journal") + 1
+    ) * PAGE_BYTES
+    for offset, outcome in ((end - 2 * PAGE_BYTES, "refused"), (end, "rebuilt at the start")):
+        findings = search(trial, [Fault("cut", offset, None, "journal")])
+        assert findings.violations == []
+        assert outcomes_of(findings) == {outcome}
+
+
 @pytest.mark.parametrize("seed", [0, 4, 8, 16, 20, 28, 32, 3])
 def test_a_lost_meta_page_loses_no_record_that_follows_it(base, seed):
     saved = JournaledChain(base, seed)
