@@ -82,9 +82,9 @@ def test_incoming_holds_read_neither_old_holds_nor_other_accounts(ledger, monkey
     ledger.advance(seconds=14 * DAY_S)
     hold_many("shop:2")
     hold = ledger.transfer("ada", "shop", 1, "EUR", hold_s=600)
-    decoded, decode = [], decision_reads.Recorded.decode
+    decoded, decode = [], decision_reads.decode_decisions
     monkeypatch.setattr(
-        decision_reads.Recorded, "decode", lambda *row: decoded.append(row) or decode(*row)
+        decision_reads, "decode_decisions", lambda raws: decoded.extend(raws) or decode(raws)
     )
     assert [hold] == list(ledger.incoming_holds("shop"))
     assert 1 == len(decoded)

@@ -45,13 +45,13 @@ async def test_skipping_changes_no_event(monkeypatch, page_bytes):
 
 
 async def test_blocks_of_other_accounts_are_not_encoded(monkeypatch):
-    encoded, encode = [], events.encode_simple
+    encoded, encode = [], events.encode_decisions
 
-    def record(block):
+    def record(block, *arguments):
         encoded.append(block.index)
-        return encode(block)
+        return encode(block, *arguments)
 
-    monkeypatch.setattr(events, "encode_simple", record)
+    monkeypatch.setattr(events, "encode_decisions", record)
     monkeypatch.setattr(events, "SHARED_BLOCKS", 0)
     async with await payment_ledger() as ledger:
         other = await ledger.transfer("bank", "shop", "1", "EUR")
