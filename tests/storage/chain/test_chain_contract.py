@@ -110,6 +110,8 @@ def test_blocks_are_read_within_limits_of_count_and_bytes(chain, author):
     assert blocks[2:3] == chain.blocks(2, max_blocks=9, max_bytes=two_bytes - 1)
     assert blocks[2:3] == chain.blocks(2, max_blocks=9, max_bytes=0)
     assert blocks[5:] == chain.blocks(5, max_blocks=9, max_bytes=1 << 20)
+    assert blocks[2:5] == chain.blocks_for_audit(2, max_blocks=3, max_bytes=1 << 20)
+    assert blocks[2:4] == chain.blocks_for_audit(2, max_blocks=9, max_bytes=two_bytes)
     assert [] == chain.blocks(7, max_blocks=9, max_bytes=1 << 20)
     assert [] == chain.blocks(-1, max_blocks=9, max_bytes=1 << 20)
 
