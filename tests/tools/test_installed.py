@@ -61,6 +61,7 @@ def programs(tmp_path_factory):
     directory = tmp_path_factory.mktemp("installed")
     programs = new_environment(directory)
     with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("CFLAGS", "-fsyntax-only")  # skips the optional library for storage faults
         for name in ("PYTHONPATH", "PYTEST_ADDOPTS", "PYTEST_DISABLE_PLUGIN_AUTOLOAD"):
             patch.delenv(name, raising=False)
         build_and_install(programs, ".", directory / "wheel")

@@ -79,7 +79,7 @@ def select(dsn, query):
 
 @pytest.mark.postgres
 def test_the_copy_is_restored_and_answers_the_queries_of_the_manual(books, database):
-    assert 4 == asyncio.run(copy_blocks(database, books.blocks))
+    assert 5 == asyncio.run(copy_blocks(database, books.blocks))
     assert (None, books.blocks) == asyncio.run(compare_and_restore(database, books.blocks))
     locks = select(database, "SELECT through FROM bitnexus.period_locks ORDER BY block_index")
     assert [(date(2020, 3, 31),), (None,), (date(2020, 2, 29),)] == locks

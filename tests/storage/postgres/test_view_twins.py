@@ -17,7 +17,8 @@ from psycopg.rows import dict_row
 
 from bitnexus import DeclinedError, FileSigner
 from tests.node.payment_books import blocks_of, payment_ledger
-from tests.storage.postgres.copies import copy_blocks
+from tests.storage.postgres.copies import compare_and_restore, copy_blocks, execute
+from tests.support.manual import examples
 
 pytestmark = pytest.mark.postgres
 
@@ -115,3 +116,15 @@ def test_view_has_every_field_of_the_node(database, books, view):
     for result, row in zip(results[view], rows, strict=True):
         expected = {field: comparable(field, getattr(result, field)) for field in fields}
         assert expected == {field: comparable(field, row[field]) for field in fields}
+
+
+def test_the_manual_finds_each_override_and_a_hidden_override_is_reported(database, books):
+    blocks, results = books
+    asyncio.run(copy_blocks(database, blocks))
+    (query,) = examples("books/postgresql.md", "sql", "Forced operations")
+    forced = {found.id for found in results["transfers"] if found.forced and not found.reason}
+    assert forced
+    assert forced == {str(row[0]) for row in execute(database, query)}
+    execute(database, "UPDATE bitnexus.decisions SET forced = false")
+    difference, _ = asyncio.run(compare_and_restore(database, blocks))
+    assert "forced" == difference.column

@@ -572,6 +572,6 @@ def test_work_is_proportional_to_the_lines_over_twelve_chained_months(bank):
             assert month == len(open_items(bank.report(options, DIFFERS)))
         return sum(one.callcount for one in profile.getstats())
 
-    work = [calls(month, 600 if month == 12 else 60) for month in range(1, 13)]
+    work = [calls(month, 1000 if month == 12 else 100) for month in range(1, 13)]
     assert work[10] < 1.25 * work[2]
     assert work[11] < 10 * work[10]
