@@ -88,7 +88,7 @@ def check_authors(voter, ledger, senders):
     """Return the authors. A payment's author must be its sender, or None before the switch."""
     with closing(ChainStore.open(voter.directory / "chain", readonly=True)) as chain:
         blocks = list(map(chain.block, range(1, chain.last_index + 1)))
-    (switch,) = [one.index for one in blocks if one.header.version >= 4]
+    (switch,) = [block.index for block in blocks if block.header.version >= 4]
     found = {transaction_id(raw): (one.index, raw) for one in blocks for raw in one.transactions}
     authors = set()
     for name in ledger.acknowledged:

@@ -120,16 +120,19 @@ def test_transfers_fill_a_block_with_distinct_salts():
 @pytest.mark.parametrize(
     "change",
     [
-        *({"amount": one} for one in ("01", "1.0", "1.", ".5", "0", "+1", "1e2", "", "1.2.3")),
+        *({"amount": value} for value in ("01", "1.0", "1.", ".5", "0", "+1", "1e2", "", "1.2.3")),
         {"amount": "0." + "0" * 18 + "1"},
-        *({"currency": one} for one in ("eur", "1EUR", "", "E" * 17)),
-        *({"date": one} for one in ("1900-02-29", "0000-01-01", "2026-04-31", "2026-13-01", "")),
-        *({"memo": one} for one in ("", "m" * 1025, "\0")),
-        *({"target": one} for one in ("", "a", "b" * 257)),
+        *({"currency": value} for value in ("eur", "1EUR", "", "E" * 17)),
+        *(
+            {"date": value}
+            for value in ("1900-02-29", "0000-01-01", "2026-04-31", "2026-13-01", "")
+        ),
+        *({"memo": value} for value in ("", "m" * 1025, "\0")),
+        *({"target": value} for value in ("", "a", "b" * 257)),
         {"reference": "r" * 257},
-        *({"hold_s": one} for one in (0, -1, MAX_HOLD_S + 1)),
+        *({"hold_s": value} for value in (0, -1, MAX_HOLD_S + 1)),
         {"scope": "b"},
-        *({"keys": one} for one in (KEYS[:1] * 2, KEYS[1::-1], [bytes(31)])),
+        *({"keys": value} for value in (KEYS[:1] * 2, KEYS[1::-1], [bytes(31)])),
         {"credit": "2"},
         {"payload": "m" * 65_500},
     ],
