@@ -31,13 +31,18 @@ _SHOWN: Final = 8
 _CENTS: Final = 100
 _DIRECTIONS: Final = 2
 _CARD: Final = re.compile(r"card|karte|kaart|carte|carta|tarjeta|kort|карт|卡|カー")
+_DIRECTION_ADVICE: Final = (
+    "Pass `--unsigned credit` if they are money in, or `--unsigned debit` if they are money out, "
+    "as on a card statement."
+)
 DIRECTION: Final = Doubt(
-    "Most amounts are positive, so the direction is unclear. Pass `--unsigned credit` if they are "
-    "money in, or `--unsigned debit` if they are money out, as on a card statement.",
+    f"Most amounts are positive, so the direction is unclear. {_DIRECTION_ADVICE}",
     Proof.CLOSING_BALANCE,
 )
 FIRST_DIRECTION: Final = Doubt(
-    f"{DIRECTION.text} In `--closing-balance AMOUNT`, a debt is negative.", Proof.NONE
+    "The account has no earlier balance, so the direction of positive amounts is unclear. "
+    f"{_DIRECTION_ADVICE} In `--closing-balance AMOUNT`, a debt is negative.",
+    Proof.NONE,
 )
 SINGLE_BALANCE: Final = Doubt(
     "One row does not show whether its balance is a debt. Pass the balance as "
@@ -56,13 +61,13 @@ def find_doubts(layout: Layout) -> list[Doubt]:
 def may_show_debts(layout: Layout, periods: Sequence[Period]) -> bool:
     """Return whether the amounts and the balances could both be reversed, as on a card statement.
 
-    Such a file has more charges than payments and refunds, and adds up with either sign.
+    Such a file has at least as many charges as payments and refunds, and adds up with either sign.
     """
     if layout.options.unsigned or not layout.money.has_plain_signs:
         return False
     into = sum(value > 0 for value in layout.sample.values)
     out = sum(value < 0 for value in layout.sample.values)
-    return into > out and all(end >= 0 for _, end in periods)
+    return into >= max(out, 1) and all(end >= 0 for _, end in periods)
 
 
 def _rows(layout: Layout) -> Iterator[Doubt]:

@@ -142,6 +142,7 @@ def test_rights_and_a_mapping_file(served, load, tmp_path):
 
 def test_the_preview_of_a_bank_statement_names_the_direction_of_each_row(load, bank):
     options = f"--account {bank} --counter-account unsorted --currency =EUR --open-accounts"
+    options += " --unsigned credit"
     preview = load([HEADER, *ROWS[:2]], f"{options} --opening-from equity --dry-run").stdout
     assert {
         "opening balance: 1000.00 EUR from equity",

@@ -250,7 +250,7 @@ def test_two_balances_that_add_up_are_the_opening_and_the_closing_balance(bank):
 
 def test_opening_from_is_not_ignored_in_the_first_import(bank):
     text = f"{HEADER}2026-03-01,Algseis,1000.00,EUR\n{ROWS}"
-    options = f"--closing-balance 789.50 --opening-from {bank.name}:other"
+    options = f"--closing-balance 789.50 --opening-from {bank.name}:other --unsigned credit"
     assert "`--balance-rows TEXT`" in bank.refuse(text, options)
     assert "opening balance: 1000.00" in bank.load(text, f"{options} --balance-rows Algseis").stdout
 
@@ -276,7 +276,9 @@ def test_first_import_asks_whether_positive_balances_are_debts(text, bank):
     assert Decimal("-61.10") == bank.balance
 
 
-@pytest.mark.parametrize("amounts", [[45], [45, 12], [45, -20, 12], [45, -20, 12, -5, 7]])
+@pytest.mark.parametrize(
+    "amounts", [[45], [45, 12], [45, -300], [45, -20, 12], [45, -20, 12, -5, 7]]
+)
 def test_short_card_statement_is_not_booked_in_reverse(amounts, bank):
     debts = list(accumulate(amounts, initial=300))[1:]
     lines = [

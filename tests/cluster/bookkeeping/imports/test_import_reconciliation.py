@@ -27,7 +27,9 @@ def load(command, bank, tmp_path):
         (file := tmp_path / "rows.csv").write_text("\n".join([header, *rows]), encoding="utf-8")
         options = f"--opening-from {bank}-equity" if options is None else options
         accounts = f"--account {bank} --counter-account {bank}-other --open-accounts"
-        result = command(f"import {file} {accounts} --currency =EUR {options}", code)
+        result = command(
+            f"import {file} {accounts} --currency =EUR --unsigned credit {options}", code
+        )
         assert "`--balance none`" not in result.stderr
         return result
 
