@@ -1,4 +1,4 @@
-"""The format of the journal, which makes a small write durable with one request and one sync.
+"""The format of the journal, which makes a small write durable with one sync.
 
 The journal is a large value in an LMDB file. LMDB never moves the pages of a value that it does not
 change, so the journal overwrites them in place. It is therefore copied, replaced and deleted
@@ -6,7 +6,8 @@ together with the commit that it continues.
 
 A record has the rows of one write. It starts on a new page, so a torn write cannot damage an
 earlier record. A damaged last record would look like a torn record, so every page is stored twice,
-as a *pair*. A page begins with these little-endian fields, and its second copy follows it:
+as a *pair*. The copies are in different halves of the journal, because a disk receives adjacent
+pages in one write request, which it can lose. A page begins with these little-endian fields:
 
     u64  the token, which changes whenever a commit takes over the journal's rows
     u16  the number of this pair
@@ -76,14 +77,15 @@ class Journal:
         self.place = place
         self._directory = directory
         self._read_at = read_at
-        self._pair_bytes = 2 * place.page_bytes
         self._end = FIRST_PAIR
         """The pair after the last record that this object has read or written."""
+        self._last_read: list[_Page] = []
+        """The pages of the last record that `read` has returned."""
 
     @property
     def used_bytes(self) -> int:
         """The size of the records so far, which is more than their rows need in LMDB."""
-        return (self._end - FIRST_PAIR) * self._pair_bytes
+        return (self._end - FIRST_PAIR) * 2 * self.place.page_bytes
 
     def check_token(self) -> None:
         """Raise DamagedStoreError unless the journal belongs to its commit."""
@@ -106,14 +108,15 @@ class Journal:
         Raises DamagedStoreError if the end of the file hides the next record.
         """
         rows: list[JournalRow] = []
-        parts: list[bytes] = []
+        pages: list[_Page] = []
         for pair in range(self._end, PAIRS):
             if (page := self._read_page(pair)) is None:
                 break
-            parts.append(page.part)
+            pages.append(page)
             if pair + 1 == page.end:
-                rows += self._decode(b"".join(parts))
-                parts = []
+                rows += self._decode(b"".join(page.part for page in pages))
+                self._last_read = pages
+                pages = []
                 self._end = page.end
         return rows
 
@@ -124,7 +127,7 @@ class Journal:
     def write_token(self, file: int) -> None:
         """Write the token's page. The commit that introduces the token syncs it."""
         pair = self.place.token % FIRST_PAIR
-        self._write(file, pair, self._encode_pair(pair, _Page(pair, pair + 1, b"")))
+        self._write(file, [_Page(pair, pair + 1, b"")])
 
     def append(self, file: int, rows: Sequence[JournalRow]) -> bool:
         """Append a record and sync it. Return False without writing if the record does not fit."""
@@ -135,60 +138,65 @@ class Journal:
         end = first + len(parts)
         if end > PAIRS:
             return False
-        pairs = [
-            self._encode_pair(pair, _Page(first, end, part))
-            for pair, part in enumerate(parts, first)
-        ]
-        self._write(file, first, b"".join(pairs))
+        self._write(file, [_Page(first, end, part) for part in parts])
         os.fdatasync(file)
         self._end = end
         return True
 
     def repeat_last_record(self, file: int) -> None:
-        """Write and sync the last record again.
+        """Write and sync the last record that `read` has returned.
 
         If its first sync has failed, Linux still serves its pages, but a later sync skips them.
         """
-        if self._end > FIRST_PAIR and (last := self._read_page(self._end - 1)):
-            size_bytes = (last.end - last.first) * self._pair_bytes
-            pages = self._read_exactly(size_bytes, self._offset_of(last.first))
-            self._write(file, last.first, pages)
+        if self._last_read:
+            self._write(file, self._last_read)
         os.fdatasync(file)
 
-    def _write(self, file: int, pair: int, pages: bytes) -> None:
+    def _write(self, file: int, pages: Sequence[_Page]) -> None:
+        """Write both copies of a record's pages."""
+        first = pages[0].first
+        raw = b"".join(self._encode_page(pair, page) for pair, page in enumerate(pages, first))
+        for offset in self._offsets_of(first):
+            self._overwrite(file, raw, offset)
+
+    def _overwrite(self, file: int, raw: bytes, offset: int) -> None:
         """Overwrite pages, unless a damaged free list has given one of them to LMDB."""
-        offset = self._offset_of(pair)
         page_bytes = self.place.page_bytes
-        before = self._read_exactly(len(pages), offset)
-        for start in range(0, len(pages), page_bytes):
+        before = self._read_exactly(len(raw), offset)
+        for start in range(0, len(raw), page_bytes):
             if _PAGE_NUMBER.unpack_from(before, start)[0] == (offset + start) // page_bytes:
                 raise DamagedStoreError(self._directory, "its journal overlaps other data")
-        if os.pwrite(file, pages, offset) != len(pages):
+        if os.pwrite(file, raw, offset) != len(raw):
             raise OSError(errno.EIO, "a write to the journal was incomplete")
 
-    def _encode_pair(self, pair: int, page: _Page) -> bytes:
+    def _encode_page(self, pair: int, page: _Page) -> bytes:
         fields = _FIELDS.pack(self.place.token, pair, page.first, page.end, len(page.part))
         checksum = _CHECKSUM.pack(crc32(page.part, crc32(fields)))
-        return 2 * (fields + checksum + page.part).ljust(self.place.page_bytes, b"\0")
+        return (fields + checksum + page.part).ljust(self.place.page_bytes, b"\0")
 
     def _read_page(self, pair: int) -> _Page | None:
-        """Like `_find_page`, but raise DamagedStoreError if the file ends within the pair."""
-        return self._decode_pair(pair, self._read_exactly(self._pair_bytes, self._offset_of(pair)))
+        """Like `_find_page`, but raise DamagedStoreError if the file lacks the first copy."""
+        first, second = self._offsets_of(pair)
+        page = self._decode_page(pair, self._read_exactly(self.place.page_bytes, first))
+        return page or self._decode_page(pair, self._read_at(self.place.page_bytes, second))
 
     def _find_page(self, pair: int) -> _Page | None:
         """Return an intact copy of a pair's page if it has the token of this place."""
-        return self._decode_pair(pair, self._read_at(self._pair_bytes, self._offset_of(pair)))
-
-    def _decode_pair(self, pair: int, raw: bytes) -> _Page | None:
-        for start in range(0, len(raw) - _HEAD_BYTES + 1, self.place.page_bytes):
-            token, number, first, end, size_bytes = _FIELDS.unpack_from(raw, start)
-            if (token, number) != (self.place.token, pair):
-                continue
-            fields = raw[start : start + _FIELDS.size]
-            part = raw[start + _HEAD_BYTES : start + _HEAD_BYTES + size_bytes]
-            if _CHECKSUM.unpack_from(raw, start + _FIELDS.size)[0] == crc32(part, crc32(fields)):
-                return _Page(first, end, part)
+        for offset in self._offsets_of(pair):
+            if page := self._decode_page(pair, self._read_at(self.place.page_bytes, offset)):
+                return page
         return None
+
+    def _decode_page(self, pair: int, raw: bytes) -> _Page | None:
+        if len(raw) < _HEAD_BYTES:
+            return None
+        token, number, first, end, size_bytes = _FIELDS.unpack_from(raw)
+        if (token, number) != (self.place.token, pair):
+            return None
+        part = raw[_HEAD_BYTES : _HEAD_BYTES + size_bytes]
+        if _CHECKSUM.unpack_from(raw, _FIELDS.size)[0] != crc32(part, crc32(raw[: _FIELDS.size])):
+            return None
+        return _Page(first, end, part)
 
     def _decode(self, record: bytes) -> list[JournalRow]:
         try:
@@ -203,5 +211,7 @@ class Journal:
             raise DamagedStoreError(self._directory, "its journal is truncated")
         return raw
 
-    def _offset_of(self, pair: int) -> int:
-        return self.place.offset + pair * self._pair_bytes
+    def _offsets_of(self, pair: int) -> tuple[int, int]:
+        """Return the positions of a pair's two copies in the file."""
+        first = self.place.offset + pair * self.place.page_bytes
+        return first, first + PAIRS * self.place.page_bytes

@@ -94,14 +94,14 @@ def overwrite(path, offset, data):
         file.write(data)
 
 
-def test_a_small_save_costs_one_write_and_one_sync(store, path, author, monkeypatch):
+def test_a_small_save_costs_two_writes_and_one_sync(store, path, author, monkeypatch):
     calls = []
     for name in ("pwrite", "fdatasync"):
         call = getattr(os, name)
         monkeypatch.setattr(os, name, lambda *given, call=call: calls.append(call) or call(*given))
     commit = last_commit(path)
     append_singly(store, author, 100)
-    assert [call.__name__ for call in calls] == ["pwrite", "fdatasync"] * 100
+    assert [call.__name__ for call in calls] == ["pwrite", "pwrite", "fdatasync"] * 100
     assert store.last_save_syncs == 1
     assert last_commit(path) == commit
 
@@ -206,7 +206,11 @@ def foreign(store, _author):
 
 
 def without_a_record(store, _author):
-    return read_journal(store)[0] + (FIRST_PAIR + 1) * PAIR_BYTES, bytes(PAIR_BYTES)
+    offset, content = read_journal(store)
+    damaged = bytearray(content)
+    for page in (FIRST_PAIR + 1, PAIRS + FIRST_PAIR + 1):
+        damaged[page * PAGE_BYTES : (page + 1) * PAGE_BYTES] = bytes(PAGE_BYTES)
+    return offset, damaged
 
 
 @pytest.mark.parametrize("damage", [missing, older, foreign, without_a_record])
@@ -246,8 +250,9 @@ def test_a_deleted_file_is_rescued_with_its_journal(store, path, author):
         assert rescued.tip(rescued.last_index) == author.tip
 
 
-def test_the_journal_overwrites_no_page_of_lmdb(store, path, author):
-    offset = read_journal(store)[0] + (FIRST_PAIR + 3) * PAIR_BYTES
+@pytest.mark.parametrize("half", [0, PAIRS])
+def test_the_journal_overwrites_no_page_of_lmdb(store, path, author, half):
+    offset = read_journal(store)[0] + (half + FIRST_PAIR + 3) * PAGE_BYTES
     overwrite(path, offset, (offset // PAGE_BYTES).to_bytes(8, "little"))
     with pytest.raises(DamagedStoreError, match="overlaps other data"):
         append_singly(store, author, 1)

@@ -102,7 +102,8 @@ class Life:
 
     def _flip(self, place):
         content = bytearray(self.file.read_bytes())
-        page = place.offset + self.random.randrange(10) * PAGE_BYTES
+        number = self.random.choice((0, PAIRS)) + self.random.randrange(5)
+        page = place.offset + number * PAGE_BYTES
         content[page + self.random.randrange(self.random.choice((22, 500)))] ^= 1
         self.file.write_bytes(content)
 
@@ -152,19 +153,18 @@ def erase_before_the_replay(patch):
     def erasing(environment):
         held = environment._journal
         with environment._file_path.open("r+b") as file:
-            file.seek(held._offset_of(journal.FIRST_PAIR))
-            file.write(bytes(held.used_bytes))
+            for offset in held._offsets_of(journal.FIRST_PAIR):
+                file.seek(offset)
+                file.write(bytes(held.used_bytes // 2))
         held._end = journal.FIRST_PAIR
         replay(environment)
 
     patch.setattr(JournaledEnvironment, "replay", erasing)
 
 
-def write_one_copy(patch):
-    encode = Journal._encode_pair
-    patch.setattr(
-        Journal, "_encode_pair", lambda *given: encode(*given)[:PAGE_BYTES] + bytes(PAGE_BYTES)
-    )
+def keep_one_copy(patch):
+    offsets_of = Journal._offsets_of
+    patch.setattr(Journal, "_offsets_of", lambda *given: [offsets_of(*given)[0]] * 2)
 
 
 def need_space_for_the_replay(patch):
@@ -181,7 +181,7 @@ def salvage_only_commits(patch):
         (ignore_checksums, "nothing"),
         (salvage_only_commits, "nothing"),
         (erase_before_the_replay, "second cut"),
-        (write_one_copy, "flipped bit"),
+        (keep_one_copy, "flipped bit"),
         (need_space_for_the_replay, "full disk"),
     ],
 )

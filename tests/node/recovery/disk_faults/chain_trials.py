@@ -246,6 +246,8 @@ class ChainTrial:
         first = fault.offset // PAGE_BYTES
         if fault.kind == "cut":
             return first <= min(self._marker_pages)
+        if fault.kind == "request":
+            return self._marker_pages <= set(range(first, first + len(fault.data) // PAGE_BYTES))
         missed = fault.lost_write.offset // PAGE_BYTES if fault.lost_write else first
         return len(self._marker_pages) == 1 and self._marker_pages <= {first, missed}
 

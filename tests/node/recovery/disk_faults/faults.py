@@ -8,6 +8,7 @@ from bitnexus.storage.lmdb.pages import BRANCH, LEAF, SUB_DATABASE, PageFile, Tr
 
 PAGE_BYTES = 4096
 SECTOR_BYTES = 512
+META_PAGES = 2
 META_BYTES = 152
 LAST_PAGE_OFFSET = 136
 HEADER_BYTES = 16
@@ -19,9 +20,10 @@ LOCK_BYTES = 256
 """The header of a lock file and its first two reader slots."""
 MUTEX_WORDS = (*range(8, 12), *range(64, 68))
 """The bytes that mark the two mutexes of a lock file as held, with glibc on x86-64."""
-KINDS = ("structure", "flip", "sector", "misplaced", "misdirected", "stale", "cut")
+KINDS = ("structure", "flip", "sector", "misplaced", "misdirected", "stale", "request", "cut")
 """A flip in LMDB's own structures, a flip anywhere, a zeroed sector, a copy of a page at the wrong
-place, a write that reaches only the wrong place, a lost write, and a shortened file."""
+place, a write that reaches only the wrong place, a lost write of a page, a lost write request for
+adjacent pages, and a shortened file."""
 
 
 class Fault(NamedTuple):
@@ -71,6 +73,8 @@ class RecordedFile:
         self.path = path
         self.content = b""
         self.earlier = defaultdict(list)
+        self.written_with = {}
+        """For each page, the pages that its last write has changed."""
         self.places = {}
         """The kind of each page that is in use."""
         self.structure = []
@@ -79,10 +83,13 @@ class RecordedFile:
     def record(self):
         """Note the file's content after a write."""
         content = self.path.read_bytes()
+        changed = set()
         for start in range(0, len(content), PAGE_BYTES):
             before = self.content[start : start + PAGE_BYTES] or bytes(PAGE_BYTES)
             if before != content[start : start + PAGE_BYTES]:
                 self.earlier[start // PAGE_BYTES].append(before)
+                changed.add(start // PAGE_BYTES)
+        self.written_with |= dict.fromkeys(changed, changed)
         self.content = content
 
     def map_pages(self):
@@ -118,6 +125,10 @@ class RecordedFile:
             return self.misdirect(self._draw_page(random), page)
         elif kind == "stale":
             data = random.choice((self.earlier[page][-1], random.choice(self.earlier[page])))
+        elif kind == "request":  # a file system can also split a request
+            pages = self.request_of(page)
+            part = range(random.randint(pages.start, page), random.randint(page + 1, pages.stop))
+            return self.lose_request(random.choice((pages, part)))
         elif kind == "cut":
             start, data = start + random.choice((0, random.randrange(size))), None
         else:
@@ -129,6 +140,27 @@ class RecordedFile:
         start = page * PAGE_BYTES
         data = self.earlier[page][-1][: len(self.content) - start]
         return Fault("stale", start, data, self._place(start))
+
+    def request_of(self, page):
+        """Return the adjacent pages that were last written together with `page`.
+
+        LMDB writes a meta page separately, after a sync.
+        """
+        written = self.written_with.get(page)
+        start = page
+        stop = page + 1
+        if written and page >= META_PAGES:
+            while start > META_PAGES and self.written_with.get(start - 1) is written:
+                start -= 1
+            while self.written_with.get(stop) is written:
+                stop += 1
+        return range(start, stop)
+
+    def lose_request(self, pages):
+        """Return the loss of the last write to a range of pages."""
+        data = b"".join(self.lose_write(page).data for page in pages)
+        start = pages.start * PAGE_BYTES
+        return Fault("request", start, data, self._place(start))
 
     def misdirect(self, page, target):
         """Return the fault in which the last write to `page` goes to `target`."""

@@ -19,7 +19,6 @@ from tests.node.recovery.disk_faults.chain_trials import (
 )
 from tests.node.recovery.disk_faults.faults import DATA_FILE, PAGE_BYTES, SECTOR_BYTES
 
-PAIR_BYTES = 2 * PAGE_BYTES
 LONG_RECORD_BLOCKS = 100
 COMMIT_BLOCKS = 120
 """These blocks exceed `journaled.SMALL_BYTES`."""
@@ -84,7 +83,7 @@ def torn(random, before, after, unit_bytes):
 
 
 def map_journal(file):
-    """Add the journal's pages to a mapped file. Return the end of those that a start reads.
+    """Add the journal's pages to a mapped file. Return the end of the first copies in use.
 
     A start also reads the intact beginning of a torn record. If the file ends there, it looks the
     same as if that record had been complete and acknowledged.
@@ -95,12 +94,13 @@ def map_journal(file):
         return 0
     journal = journal_in(pages, place)
     missing = (pair for pair in range(FIRST_PAIR, PAIRS) if not journal._find_page(pair))
-    end = place.offset + (next(missing, PAIRS - 1) + 1) * PAIR_BYTES
-    for start in range(place.offset, end, PAGE_BYTES):
-        file.places[start // PAGE_BYTES] = "journal"
-        file.structure += range(start, start + FIELD_BYTES)
-        file.earlier.setdefault(start // PAGE_BYTES, [bytes(PAGE_BYTES)])
-    return end
+    last = next(missing, PAIRS - 1)
+    for pair in range(last + 1):
+        for start in journal._offsets_of(pair):
+            file.places[start // PAGE_BYTES] = "journal"
+            file.structure += range(start, start + FIELD_BYTES)
+            file.earlier.setdefault(start // PAGE_BYTES, [bytes(PAGE_BYTES)])
+    return place.offset + (last + 1) * PAGE_BYTES
 
 
 class JournalTrial(ChainTrial):

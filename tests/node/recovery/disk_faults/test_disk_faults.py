@@ -1,5 +1,6 @@
 """After any single fault of its files, a node has its last state or repairs the store."""
 
+import os
 from itertools import islice
 from pathlib import Path
 from random import Random
@@ -89,6 +90,13 @@ def faults_of_journal(trial):
     ]
 
 
+def lost_requests(trial):
+    """Return the loss of each request that has written a page of the journal."""
+    file = trial.file
+    requests = {file.request_of(page) for page, place in file.places.items() if place == "journal"}
+    return [file.lose_request(pages) for pages in sorted(requests, key=min)]
+
+
 @pytest.mark.parametrize("seed", [0, 5, 10, 15])
 @pytest.mark.parametrize("size", ["small", "large"])
 def test_a_chain_keeps_its_last_state(base, seed, size):
@@ -119,13 +127,19 @@ def test_a_fault_of_one_page_of_the_journal_needs_no_repair(base, seed):
     assert outcomes_of(findings) == {"unchanged"}
 
 
+@pytest.mark.parametrize("seed", [4, 5, 6])
+def test_a_lost_request_of_the_journal_needs_no_repair(base, seed):
+    trial = JournalTrial(JournaledChain(base, seed), is_large=True)
+    findings = search(trial, lost_requests(trial))
+    assert findings.violations == []
+    assert outcomes_of(findings) == {"unchanged"}
+
+
 def test_a_cut_is_refused_only_if_it_can_hide_a_record(base):
     """This seed has a long torn record, whose first pages are intact."""
     trial = JournalTrial(JournaledChain(base, 73), is_large=True)
-    end = (
-        max(page for page, place in trial.file.places.items() if place == "journal") + 1
-    ) * PAGE_BYTES
-    for offset, outcome in ((end - 2 * PAGE_BYTES, "refused"), (end, "rebuilt at the start")):
+    end = trial._journal_end
+    for offset, outcome in ((end - PAGE_BYTES, "refused"), (end, "rebuilt at the start")):
         findings = search(trial, [Fault("cut", offset, None, "journal")])
         assert findings.violations == []
         assert outcomes_of(findings) == {outcome}
@@ -275,11 +289,25 @@ def test_the_search_finds_a_start_that_checks_no_paths(base, monkeypatch):
 
 def test_the_search_finds_a_journal_that_reads_one_copy(base, monkeypatch):
     trial = JournalTrial(JournaledChain(base, 4), is_large=True)
-    decode = Journal._decode_pair
-    monkeypatch.setattr(
-        Journal, "_decode_pair", lambda journal, pair, raw: decode(journal, pair, raw[:PAGE_BYTES])
-    )
+    offsets_of = Journal._offsets_of
+    monkeypatch.setattr(Journal, "_offsets_of", lambda *given: [offsets_of(*given)[0]] * 2)
     assert search(trial, faults_of_journal(trial)).violations
+
+
+def test_the_search_finds_a_journal_with_adjacent_copies(base, monkeypatch):
+    def write(journal, file, pages):
+        for pair, page in enumerate(pages, pages[0].first):
+            os.pwrite(file, 2 * journal._encode_page(pair, page), offsets_of(journal, pair)[0])
+
+    def offsets_of(journal, pair):
+        first = journal.place.offset + 2 * pair * PAGE_BYTES
+        return first, first + PAGE_BYTES
+
+    monkeypatch.setattr(Journal, "_write", write)
+    monkeypatch.setattr(Journal, "_offsets_of", offsets_of)
+    trial = JournalTrial(JournaledChain(base, 4), is_large=True)
+    assert search(trial, faults_of_journal(trial)).violations == []
+    assert any("last_index" in found for found in search(trial, lost_requests(trial)).violations)
 
 
 def test_the_search_finds_a_file_without_a_checksum(base, monkeypatch):
