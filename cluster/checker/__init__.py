@@ -1,1 +1,1 @@
-"""The linearizability checker for client histories."""
+"""The checks of client histories, and the models and audits of the chain's rules."""
