@@ -1,18 +1,19 @@
 """Validates the requests of a block, and divides them into the runs that are decided together.
 
 Validation needs no state, so it works ahead of the decisions, on one slice of requests at a time.
-Three short loops over a slice take a third less time than one long loop, because the processor
-predicts the interpreter's branches better.
+Two short loops take less time than one long loop, because the processor predicts the interpreter's
+branches better. The objects of a slice stay in the processor's cache, unlike those of a block.
 """
 
-from bisect import bisect_right
-from collections.abc import Callable, Iterator, Sequence
-from itertools import accumulate
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
-from bitnexus.consensus.accounts.groups import check_group, size_of
+from bitnexus.consensus.accounts.groups import check_group
 from bitnexus.consensus.accounts.operations import (
     PAYMENTS_FORMAT,
     Expire,
@@ -23,7 +24,7 @@ from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 
 AHEAD_BYTES: Final = 8 << 10
-"""The size of a slice, unless its first run is larger. This bounds the work that is done early."""
+"""The size of a slice, unless it has only one request. This bounds the work that is done early."""
 
 type Check = Callable[[bytes], Operation]
 """Decodes a request. Raises InvalidTransactionError."""
@@ -43,72 +44,84 @@ class Run(msgspec.Struct, frozen=True, gc=False):
     error: str | None = None
 
 
-def runs_in(requests: Sequence[bytes], chain_format: int, check: Check) -> Iterator[Run]:
-    """Yield the runs of consecutive requests, in order."""
-    offsets = [0, *accumulate(map(len, requests))]
-    checked = _Checked(requests, check)
-    operations = checked.operations
-    start = 0
-    while start < len(requests):
-        limit = max(start + 1, bisect_right(offsets, offsets[start] + AHEAD_BYTES) - 1)
-        checked.extend_to(limit)
-        runs: list[Run] = []
-        while start < limit:
-            first = operations[start]
-            end = start + (1 if first is None else size_of(first))
-            if end > limit:
-                if runs:
-                    break
-                checked.extend_to(end)
-            size_bytes = offsets[min(end, len(requests))] - offsets[start]
-            try:
-                members = checked.valid(start, end)
-                _check_run(members, size_bytes, chain_format)
-            except InvalidTransactionError as error:
-                runs.append(Run(start, end, size_bytes, (), str(error)))
-                start += 1
-            else:
-                runs.append(Run(start, end, size_bytes, members))
-                start = end
+def runs_in(requests: Iterable[bytes], chain_format: int, check: Check) -> Iterator[Run]:
+    """Yield the runs of consecutive requests, in order. Each request is validated exactly once."""
+    slices = _checked_slices(requests, check)
+    ahead: deque[Run] = deque()
+    for singles in slices:
+        ahead += singles
+        runs = []
+        while ahead:
+            run = ahead.popleft()
+            if run.operations and (slot := run.operations[0].terms.options.group) is not None:
+                size = 1 if slot.position else slot.size
+                while len(ahead) < size - 1 and (more := next(slices, None)):
+                    ahead += more
+                run = _group([run, *islice(ahead, size - 1)], size)
+            if run.operations and (error := _format_error(run.operations, chain_format)):
+                run = replace(run, operations=(), error=str(error))
+            if len(run.operations) > 1:
+                for _ in run.operations[1:]:
+                    ahead.popleft()
+            runs.append(run)
         yield from runs
 
 
-class _Checked:
-    """The leading requests that have been validated, each exactly once."""
-
-    def __init__(self, requests: Sequence[bytes], check: Check) -> None:
-        self.operations: list[Operation | None] = []
-        """None stands for an invalid request."""
-        self._errors: dict[int, tuple[str, str]] = {}
-        self._requests = requests
-        self._check = check
-
-    def extend_to(self, end: int) -> None:
-        operations = self.operations
-        for request in self._requests[len(operations) : end]:
+def _checked_slices(requests: Iterable[bytes], check: Check) -> Iterator[list[Run]]:
+    """Validate a slice at a time, and yield each of its requests as a run of one."""
+    position = 0
+    for part in _slices(requests):
+        singles = []
+        for request in part:
             try:
-                operations.append(self._check(request))
+                singles.append(Run(position, position + 1, len(request), (check(request),)))
             except InvalidTransactionError as error:
-                self._errors[len(operations)] = error.field, error.detail
-                operations.append(None)
-
-    def valid(self, start: int, end: int) -> list[Operation]:
-        """Return the operations in a range, or raise the error of its first invalid request."""
-        if self._errors:
-            for position in range(start, end):
-                if position in self._errors:
-                    raise InvalidTransactionError(*self._errors[position])
-        return self.operations[start:end]  # type: ignore[return-value]  # none is None
+                singles.append(Run(position, position + 1, len(request), (), str(error)))
+            position += 1
+        yield singles
 
 
-def _check_run(operations: Sequence[Operation], size_bytes: int, chain_format: int) -> None:
-    """Raise InvalidTransactionError unless these valid operations can be decided together."""
-    check_group(operations, size_bytes)
+def _slices(requests: Iterable[bytes]) -> Iterator[list[bytes]]:
+    part: list[bytes] = []
+    size_bytes = 0
+    for request in requests:
+        size_bytes += len(request)
+        if size_bytes > AHEAD_BYTES and part:
+            yield part
+            part = []
+            size_bytes = len(request)
+        part.append(request)
+    yield part
+
+
+def _group(singles: Sequence[Run], size: int) -> Run:
+    """Join the requests that must be the members of a group of this size."""
+    start = singles[0].start
+    size_bytes = 0
+    members: list[Operation] = []
+    error = None
+    for single in singles:
+        size_bytes += single.size_bytes
+        members += single.operations
+        error = error or single.error
+    if error is None:
+        try:
+            check_group(members, size_bytes)
+        except InvalidTransactionError as invalid:
+            error = str(invalid)
+    return Run(start, start + size, size_bytes, () if error else members, error)
+
+
+def _format_error(
+    operations: Sequence[Operation], chain_format: int
+) -> InvalidTransactionError | None:
+    """Return the reason why a chain format cannot hold a run, or None."""
     if chain_format < MAX_CHAIN_FORMAT:
         for operation in operations:
             if required_format(operation) > chain_format:
                 detail = f"needs a newer chain format than {chain_format}"
-                raise InvalidTransactionError("operation", detail)
+                return InvalidTransactionError("operation", detail)
     terms = operations[0].terms
     if type(terms) is Expire and terms.date and chain_format >= PAYMENTS_FORMAT:
-        raise InvalidTransactionError("date", "an expiry has no booking date of its own")
+        return InvalidTransactionError("date", "an expiry has no booking date of its own")
+    return None
