@@ -1,10 +1,10 @@
-"""Decodes only the fields that the indexes read, for all transactions of a block at once.
+"""Decodes only the fields that the indexes read, for many transactions at once.
 
 The types here are prefixes of the types in `consensus.accounts`. msgspec skips the other fields
 without creating objects, which takes half the time of `decode_decisions`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import compress
 from typing import Any, Final, get_args
 
@@ -26,6 +26,8 @@ RECORD_TAGS: Final = frozenset(shape.__struct_config__.tag for shape in get_args
 MOVEMENT_TAGS: Final = frozenset(
     shape.__struct_config__.tag for shape in get_args(TransferTerms | FollowUp)
 )
+_SLICE_DECISIONS: Final = 64
+"""The objects of this many decisions stay in the processor's cache, unlike those of a block."""
 
 
 class Outline(msgspec.Struct, array_like=True, gc=False):
@@ -74,7 +76,7 @@ _OTHER_TYPES: Final = frozenset(get_args(_Other))
 
 
 class DecisionOutlines[State](msgspec.Struct, gc=False):
-    """The decisions of a block as columns, in the order of the block."""
+    """Consecutive decisions as columns, in the order of the block."""
 
     first: int
     """The position of the first decision."""
@@ -106,9 +108,16 @@ def outlines_of(records: Sequence[bytes]) -> list[Outline]:
 
 def decision_outlines[State: AccountName](
     transactions: Sequence[bytes], first: int, shape: type[State]
+) -> Iterator[DecisionOutlines[State]]:
+    """Yield slices of a verified block's decisions from position `first`. States have `shape`."""
+    for start in range(first, len(transactions), _SLICE_DECISIONS):
+        yield _outlines(transactions[start : start + _SLICE_DECISIONS], start, shape)
+
+
+def _outlines[State: AccountName](
+    raws: Sequence[bytes], first: int, shape: type[State]
 ) -> DecisionOutlines[State]:
-    """Decode a verified block's decisions from position `first`, with its states as `shape`."""
-    stored = decode_all_stored(transactions[first:])
+    stored = decode_all_stored(raws)
     requests = as_array([decision.parts.pop(0)[SALT_BYTES:] for decision in stored])
     encoded = [part[SALT_BYTES:] for decision in stored for part in decision.parts]
     positions = [at for at, decision in enumerate(stored, first) for _ in decision.parts]

@@ -10,6 +10,7 @@ from bitnexus.consensus.accounts.results import AccountState, decode_decision
 from bitnexus.consensus.decisions import is_decision
 from bitnexus.storage.index import outlines, records
 from bitnexus.storage.index.records import records_of
+from bitnexus.storage.index.subjects import listings_of
 from bitnexus.storage.sorted_runs.columns import columns_of_keys
 from tests.consensus.accounts.random_books import decided, make_books, make_requests
 from tests.storage.builders import Author, make_transaction
@@ -25,11 +26,12 @@ def test_places_follow_the_blocks():
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_each_field_of_an_outline_equals_the_field_of_the_decision(seed):
+def test_each_field_of_an_outline_equals_the_field_of_the_decision(monkeypatch, seed):
     random = Random(seed)
     body = list(filter(is_decision, decided(make_requests(random), make_books(random))[0]))
     assert body
-    found = outlines.decision_outlines([b"a plain record", *body], 1, outlines.AccountOutline)
+    monkeypatch.setattr(outlines, "_SLICE_DECISIONS", len(body))
+    (found,) = outlines.decision_outlines([b"a plain record", *body], 1, outlines.AccountOutline)
     states = list(zip(found.state_positions, found.states, strict=True))
     for position, (raw, operation) in enumerate(zip(body, found.operations, strict=True), 1):
         decision = decode_decision(raw)
@@ -48,6 +50,20 @@ def test_each_field_of_an_outline_equals_the_field_of_the_decision(seed):
             assert all(
                 getattr(result, name) == getattr(part, name) for name in part.__struct_fields__
             )
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_the_size_of_a_slice_changes_no_listing(monkeypatch, seed):
+    random = Random(seed)
+    body = decided(make_requests(random), make_books(random))[0]
+
+    def listed(slice_decisions):
+        monkeypatch.setattr(outlines, "_SLICE_DECISIONS", slice_decisions)
+        found = listings_of(body)
+        entries = zip(found.subjects, found.positions, found.tags, strict=True)
+        return sorted(entries, key=lambda entry: entry[0]), set(found.names), found.holds
+
+    assert listed(len(body)) == listed(random.randint(1, 3))
 
 
 def test_the_cache_of_keys_is_bounded_and_changes_no_record(monkeypatch):
