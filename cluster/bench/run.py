@@ -19,7 +19,6 @@ from bitnexus.cluster.bench.machine import describe_commit, describe_machine, de
 from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder
 from bitnexus.cluster.bench.secure_loads import SECURE_LOADS
 from bitnexus.cluster.bench.stage import options_for, running
-from bitnexus.cluster.bench.wrk import Wrk, find_wrk
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.node import VERSION
 from bitnexus.node.client.errors import LedgerClientError
@@ -34,12 +33,9 @@ async def measure(plan: Plan, *, report: Callable[[str], None]) -> Result:
     recorder = Recorder(report)
     with tempfile.TemporaryDirectory(prefix="bitnexus-bench-") as name:
         directory = Path(name)
-        wrk = find_wrk(directory)
         machine = describe_machine(directory)
         part = _only(plan, set().union(*_ON_THREE_NODES))
-        await try_part(
-            part, partial(_measure_three, directory / "three", part, recorder, wrk), recorder
-        )
+        await try_part(part, partial(_measure_three, directory / "three", part, recorder), recorder)
         part = _only(plan, {Workload.FAILOVER})
         await try_part(
             part, partial(measure_failovers, directory / "failover", part, recorder), recorder
@@ -88,8 +84,8 @@ def _leaves(group: BaseExceptionGroup[Exception]) -> list[BaseException]:
     return found
 
 
-async def _measure_three(directory: Path, plan: Plan, recorder: Recorder, wrk: Wrk | None) -> None:
+async def _measure_three(directory: Path, plan: Plan, recorder: Recorder) -> None:
     async with running(options_for(directory, nodes=3, python=plan.python)) as stage:
         for workloads in _ON_THREE_NODES:
             part = _only(plan, workloads)
-            await try_part(part, partial(measure_loads, stage, part, recorder, wrk), recorder)
+            await try_part(part, partial(measure_loads, stage, part, recorder), recorder)

@@ -19,10 +19,10 @@ from typing import Any, Final
 
 import httpx
 
+from bitnexus.cluster.bench import wrk
 from bitnexus.cluster.bench.figures import BenchError, Workload
 from bitnexus.cluster.bench.stage import wait_until
 from bitnexus.cluster.bench.timings import Timings
-from bitnexus.cluster.bench.wrk import MISSING, find_wrk
 from bitnexus.cluster.local.directory import free_ports
 from bitnexus.cluster.local.process import Program, SupervisedProcess, last_lines
 from tools.bench.loads import h2load
@@ -128,9 +128,6 @@ class Etcd(Store):
         url, value = self.urls[self.leader], CONTENT.encode()
         if workload is Workload.BATCHED:
             return await self._post(txn_request(value, self.batch), clients, seconds)
-        wrk = find_wrk(self.directory)
-        if wrk is None:
-            raise BenchError(MISSING)
         if workload is Workload.READ_64:
             await self.call(url, "kv/put", {"key": _READ_KEY, "value": _VALUE})
             body = json.dumps({"key": _READ_KEY}).encode()

@@ -70,7 +70,7 @@ async def test_batches_count_until_they_are_indexed(indexing: IndexingStage) -> 
     stage: Stage = indexing  # type: ignore[assignment] # a partial fake
     recorder = Recorder(lambda _line: None)
     plan = Plan(rounds=1, workloads=frozenset({Workload.BATCHED, Workload.SINGLE_64}))
-    await measure_loads(stage, plan, recorder, None)
+    await measure_loads(stage, plan, recorder)
 
     values = {(one.workload, one.measure): one.value for one in recorder.figures}
     assert 2_000.0 == values[Workload.BATCHED, Measure.PER_S]
@@ -84,6 +84,6 @@ async def test_rates_include_the_remaining_work_of_the_date_index(indexing):
 
     indexing.drain_date_indexes, recorder = drain, Recorder(lambda _line: None)
     plan = Plan(rounds=1, workloads=frozenset({Workload.BATCHED, Workload.SINGLE_64}))
-    await measure_loads(indexing, plan, recorder, None)
+    await measure_loads(indexing, plan, recorder)
 
     assert [1.0, 1_000.0] == [one.value for one in recorder.figures if one.measure is Measure.PER_S]

@@ -26,7 +26,7 @@ from bitnexus.cluster.bench.processes import (
 )
 from bitnexus.cluster.bench.stage import parse_metrics
 from bitnexus.cluster.bench.timings import Timings, percentile, poisson
-from bitnexus.cluster.bench.wrk import find_wrk, parse_output
+from bitnexus.cluster.bench.wrk import parse_output
 
 WRK = """\
 Running 1s test @ http://127.0.0.1:36051/
@@ -65,14 +65,6 @@ def test_load_with_errors_is_rejected(trouble: str) -> None:
 def test_missing_output_of_wrk_is_named() -> None:
     with pytest.raises(BenchError, match="does not match"):
         parse_output("wrk 9.9")
-
-
-def test_wrk_is_not_found_without_the_program(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("PATH", str(tmp_path))
-
-    assert find_wrk(tmp_path) is None
 
 
 @pytest.mark.asyncio
