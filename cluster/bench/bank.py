@@ -4,20 +4,15 @@ Every account has a floor, which is checked but too low to reach. A request has 
 assigns one. A load fails unless every transfer is accepted.
 """
 
-import asyncio
 import json
 from collections.abc import Iterator
-from http import HTTPStatus
 from typing import Final
-from urllib.parse import urlsplit
 
-import uvloop
 lazy import numpy as np
 lazy from numpy.typing import NDArray
 
-from bitnexus.cluster.bench.connection import make_post, split_response
-from bitnexus.cluster.bench.figures import BenchError
-from bitnexus.cluster.bench.stage import BATCH, Stage
+from bitnexus.cluster.bench.connection import make_post
+from bitnexus.cluster.bench.stage import BATCH, Stage, exchange_concurrently
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_texts
 
 ACCOUNTS_PATH: Final = "/api/v1/ledger/accounts"
@@ -34,7 +29,6 @@ _CENTS: Final = 10**4
 """The limits of the numbers in `_TRANSFER`."""
 FLOOR: Final = "-10000000000"
 _OPENERS: Final = 128
-_READ_BYTES: Final = 4096
 
 SCRIPT: Final = """\
 local function name(number) return string.format("account-%07d", number) end
@@ -70,30 +64,10 @@ async def open_accounts(stage: Stage) -> None:
 async def open_each(stage: Stage, accounts: Iterator[dict[str, object]]) -> None:
     """Open accounts with the given fields, in EUR and with a floor."""
     url = await stage.leader_url() + ACCOUNTS_PATH
-
-    async def open_all() -> None:
-        await asyncio.gather(*(_open_in_turn(url, accounts) for _ in range(_OPENERS)))
-
-    await asyncio.to_thread(uvloop.run, open_all())
+    bodies = (json.dumps(fields | {"currency": "EUR", "floor": FLOOR}) for fields in accounts)
+    requests = [make_post(url, body.encode()) for body in bodies]
+    await exchange_concurrently(url, [requests[first::_OPENERS] for first in range(_OPENERS)])
     await stage.drain_date_indexes()
-
-
-async def _open_in_turn(url: str, accounts: Iterator[dict[str, object]]) -> None:
-    server = urlsplit(url)
-    reader, writer = await asyncio.open_connection(server.hostname, server.port)
-    try:
-        for fields in accounts:
-            body = fields | {"currency": "EUR", "floor": FLOOR}
-            writer.write(make_post(url, json.dumps(body).encode()))
-            data = b""
-            while (found := split_response(data)) is None:
-                if not (part := await reader.read(_READ_BYTES)):
-                    raise BenchError("the server closed the connection before responding")
-                data += part
-            if found[0].status not in {HTTPStatus.CREATED, HTTPStatus.OK}:
-                raise BenchError(f"opening an account failed: {found[0].body[:200]!r}")
-    finally:
-        writer.close()
 
 
 def transfer_requests(url: str, accounts: int, *, size: int = BATCH) -> Iterator[bytes]:
