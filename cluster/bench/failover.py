@@ -5,7 +5,6 @@ The write is sent to a surviving node right after the kill and waits there for a
 
 import asyncio
 import time
-from pathlib import Path
 from statistics import median
 
 from bitnexus.cluster.bench.figures import Measure, Workload
@@ -13,17 +12,16 @@ from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder
 from bitnexus.cluster.bench.stage import (
     SUBMIT_PATH,
     Stage,
-    options_for,
     post,
-    running,
     single_body,
+    temporary_stage,
 )
 
 
-async def measure_failovers(directory: Path, plan: Plan, recorder: Recorder) -> None:
+async def measure_failovers(plan: Plan, recorder: Recorder) -> None:
     """Measure failover with the default timeouts, if the plan has that workload."""
     for workload in recorder.wanted(plan, (Workload.FAILOVER,)):
-        async with running(options_for(directory, nodes=3)) as stage:
+        async with temporary_stage(nodes=3) as stage:
             times_s = [await _fail_over(stage) for _ in range(plan.failovers)]
         values = {Measure.P50_MS: 1_000 * median(times_s), Measure.WORST_MS: 1_000 * max(times_s)}
         recorder.add(LEDGER, workload, values, f"{plan.failovers} times kill -9 of the leader")

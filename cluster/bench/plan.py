@@ -2,7 +2,7 @@
 
 import sys
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from statistics import median
 from typing import Final
@@ -27,6 +27,12 @@ class Plan:
     failovers: int = 20
     python: str = sys.executable
     """The interpreter whose installation runs the nodes under load."""
+    subject: str = LEDGER
+    """The name of that installation in the results."""
+
+    def only(self, workloads: Iterable[Workload]) -> Plan:
+        """Return the part of the plan that is among these workloads."""
+        return replace(self, workloads=self.workloads.intersection(workloads))
 
     def wants(self, *workloads: Workload) -> bool:
         return not self.workloads.isdisjoint(workloads)
@@ -55,7 +61,7 @@ def make_plan(
 
 @dataclass(slots=True)
 class Recorder:
-    """Collects the results of a run, and sends a progress line to `report` for each step."""
+    """Collects the figures of each round, and sends a progress line to `report` for each step."""
 
     report: Callable[[str], None]
     subjects: list[Subject] = field(default_factory=list)
@@ -67,17 +73,6 @@ class Recorder:
     ) -> None:
         for measure, value in values.items():
             self.figures.append(Figure(subject, workload, measure, value, note))
-
-    def add_median(
-        self, subject: str, workload: Workload, trials: Sequence[Trial], note: str = ""
-    ) -> None:
-        values = {measure: median(trial[measure] for trial in trials) for measure in trials[0]}
-        self.add(subject, workload, values, note)
-
-    def add_as(self, subject: str, figures: Iterable[Figure]) -> None:
-        """Add the figures of another run of this ledger under the name `subject`."""
-        for one in figures:
-            self.add(subject, one.workload, {one.measure: one.value}, one.note)
 
     def skip(self, what: str, why: str) -> None:
         self.report(f"{what}: skipped: {why}")

@@ -86,12 +86,10 @@ async def measure_secure_loads(stages: Mapping[str, Stage], plan: Plan, recorder
             application = SECURE_LOADS[workload]
             turn_s = _SHORT_TURN_S if workload in _SHORT_TURNS else _LONG_TURN_S
             turns = math.ceil(plan.seconds / turn_s) if len(stages) > 1 else 1
-            rounds = [
-                await measure_round(application, settings, [plan.seconds / turns] * turns)
-                for _ in range(plan.rounds)
-            ]
-            for subject, *trials in zip(stages, *rounds, strict=True):
-                recorder.add_median(subject, workload, trials, application.note)
+            for _ in range(plan.rounds):
+                trials = await measure_round(application, settings, [plan.seconds / turns] * turns)
+                for subject, trial in zip(stages, trials, strict=True):
+                    recorder.add(subject, workload, trial, application.note)
 
 
 async def prepare_stage(stage: Stage, *, with_dormant: bool) -> int:

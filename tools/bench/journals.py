@@ -12,13 +12,11 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from itertools import count, islice
-from pathlib import Path
 from statistics import median
-from tempfile import TemporaryDirectory
 from typing import Final
 
 from bitnexus.cluster.bench.figures import BenchError
-from bitnexus.cluster.bench.stage import options_for, running
+from bitnexus.cluster.bench.stage import temporary_stage
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.input.operation_lists import OperationList
 
@@ -80,20 +78,21 @@ async def _turn(ledger: LedgerClient, form: str, entry: _Entry, numbers: Iterato
 async def _measure(rounds: int, nodes: int) -> dict[str, float]:
     """Print the median rates, and return the median ratio to the plain batch for each journal."""
     ratios, numbers = {}, count()
-    with TemporaryDirectory(prefix="bitnexus-bench-") as directory:
-        options = options_for(Path(directory), nodes=nodes)
-        async with running(options) as stage, LedgerClient(await stage.leader_url()) as ledger:
-            await _open_books(ledger)
-            for name, entry in (("trades", _trade), ("payments with a fee", _payment)):
-                rates: dict[str, list[float]] = {form: [] for form in _ENTRIES}
-                for _ in range(rounds):
-                    for form, measured in rates.items():
-                        await stage.rest()
-                        measured.append(await _turn(ledger, form, entry, numbers))
-                pairs = zip(rates["groups in a batch"], rates["plain batch"], strict=True)
-                ratios[name] = median(grouped / plain for grouped, plain in pairs)
-                shown = ", ".join(f"{form} {median(rates[form]):,.0f}/s" for form in rates)
-                print(f"{name}: {shown}; ratio to the plain batch {ratios[name]:.2f}")
+    async with (
+        temporary_stage(nodes=nodes) as stage,
+        LedgerClient(await stage.leader_url()) as ledger,
+    ):
+        await _open_books(ledger)
+        for name, entry in (("trades", _trade), ("payments with a fee", _payment)):
+            rates: dict[str, list[float]] = {form: [] for form in _ENTRIES}
+            for _ in range(rounds):
+                for form, measured in rates.items():
+                    await stage.rest()
+                    measured.append(await _turn(ledger, form, entry, numbers))
+            pairs = zip(rates["groups in a batch"], rates["plain batch"], strict=True)
+            ratios[name] = median(grouped / plain for grouped, plain in pairs)
+            shown = ", ".join(f"{form} {median(rates[form]):,.0f}/s" for form in rates)
+            print(f"{name}: {shown}; ratio to the plain batch {ratios[name]:.2f}")
     return ratios
 
 

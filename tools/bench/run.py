@@ -15,16 +15,14 @@ from pathlib import Path
 from typing import Final
 
 import httpx
-import msgspec
 import psycopg
 
 from bitnexus.cluster.bench.figures import COPY_WORKLOADS, BenchError, Result, Workload
 from bitnexus.cluster.bench.loads import LOADS
-from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder, merge
-from bitnexus.cluster.bench.run import measure as measure_ledger
-from bitnexus.cluster.bench.run import result_of, try_part
+from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder
+from bitnexus.cluster.bench.run import measure_ledger, result_of, try_part
 from bitnexus.cluster.bench.secure_loads import SECURE_LOADS, measure_secure_loads
-from bitnexus.cluster.bench.stage import options_for, running
+from bitnexus.cluster.bench.stage import temporary_stage
 from tools.bench.copy_reads import measure_copy_reads
 from tools.bench.double_entry import DoubleEntry
 from tools.bench.etcd import Etcd
@@ -32,10 +30,6 @@ from tools.bench.store import Store, measure
 
 PEERS: Final[tuple[type[Store], ...]] = (Etcd, DoubleEntry)
 BASELINE: Final = "baseline release"
-PAIRED: Final = frozenset(SECURE_LOADS)
-"""The workloads that alternate with a baseline in short turns."""
-IN_TURNS: Final = frozenset({*LOADS, *SECURE_LOADS})
-"""The workloads that the ledger and a baseline run in every round. The others run once."""
 STEP_TIMEOUT_S: Final = 900.0
 _EXPECTED: Final = (BenchError, OSError, httpx.HTTPError, psycopg.Error)
 """Errors that mean a peer failed. Any other error is a bug in the benchmark and ends the run."""
@@ -53,59 +47,41 @@ async def run_all(
 
     `baseline` is the interpreter of an environment with another release, which is also a peer.
     """
-    ours = plan.workloads if with_ledger else frozenset[Workload]()
-    base = await measure_ledger(replace(plan, workloads=ours - IN_TURNS), report=report)
-    recorder = Recorder(report, [*base.subjects], [*base.figures], [*base.skipped])
+    recorder = Recorder(report)
+    ours = plan.only(Workload if with_ledger else ())
+    await measure_ledger(ours.only({Workload.FAILOVER}), recorder)
     present = [peer for peer in peers if peer.version() is not None]
     for peer in peers:
         if peer not in present:
             recorder.skip(peer.name, peer.install)
-    paired = replace(plan, workloads=ours & PAIRED if baseline else frozenset(), rounds=1)
-    ours -= paired.workloads
-    copy_plan = replace(plan, workloads=ours & COPY_WORKLOADS)
     for number in range(1, plan.rounds + 1):
         recorder.report = _numbered(report, f"round {number} of {plan.rounds}")
-        pair = Recorder(recorder.report)
-        await try_part(paired, partial(_measure_pair, baseline, paired, pair), pair)
-        results = [result_of(paired, base.machine, pair)]
-        copy = Recorder(recorder.report)
-        await try_part(copy_plan, partial(measure_copy_reads, copy_plan, copy), copy)
-        results.append(result_of(copy_plan, base.machine, copy))
-        if ours & IN_TURNS:
-            turn = replace(plan, workloads=ours & IN_TURNS, rounds=1)
-            results.append(await measure_ledger(turn, report=recorder.report))
-            await _measure_baseline(baseline, turn, recorder)
-        for measured in results:
-            recorder.subjects += measured.subjects
-            recorder.figures += measured.figures
-            recorder.skipped += measured.skipped
+        await _measure_releases(replace(ours, rounds=1), baseline, recorder)
         for peer in tuple(present):
             if not await take_turn(peer, plan, recorder, is_last=number == plan.rounds):
                 present.remove(peer)
-    return msgspec.structs.replace(
-        base,
-        subjects=tuple(dict.fromkeys(recorder.subjects)),
-        figures=tuple(merge(recorder.figures)),
-        skipped=tuple(dict.fromkeys(recorder.skipped)),
-    )
+    return result_of(plan, recorder)
 
 
-async def _measure_pair(python: Path | None, plan: Plan, recorder: Recorder) -> None:
-    with tempfile.TemporaryDirectory(prefix="bitnexus-bench-") as name:
-        async with (
-            running(options_for(Path(name, "current"), nodes=3)) as ours,
-            running(options_for(Path(name, "baseline"), nodes=3, python=str(python))) as theirs,
-        ):
-            await measure_secure_loads({LEDGER: ours, BASELINE: theirs}, plan, recorder)
+async def _measure_releases(plan: Plan, baseline: Path | None, recorder: Recorder) -> None:
+    """Measure one round of this release, and of the baseline if there is one."""
+    await try_part(plan.only(COPY_WORKLOADS), measure_copy_reads, recorder)
+    if baseline is None:
+        await measure_ledger(plan.only({*LOADS, *SECURE_LOADS}), recorder)
+        return
+    await try_part(plan.only(SECURE_LOADS), partial(_measure_pair, baseline), recorder)
+    plain = plan.only(LOADS)
+    await measure_ledger(plain, recorder)
+    labelled = replace(recorder, report=_numbered(recorder.report, BASELINE))  # shares the lists
+    await measure_ledger(replace(plain, python=str(baseline), subject=BASELINE), labelled)
 
 
-async def _measure_baseline(python: Path | None, plan: Plan, recorder: Recorder) -> None:
-    if python is not None and plan.workloads:
-        report = _numbered(recorder.report, BASELINE)
-        measured = await measure_ledger(replace(plan, python=str(python)), report=report)
-        recorder.add_as(BASELINE, measured.figures)
-        for one in measured.skipped:
-            recorder.skip(f"{BASELINE}, {one.what}", one.why)
+async def _measure_pair(python: Path, plan: Plan, recorder: Recorder) -> None:
+    async with (
+        temporary_stage(nodes=3) as ours,
+        temporary_stage(nodes=3, python=str(python)) as theirs,
+    ):
+        await measure_secure_loads({LEDGER: ours, BASELINE: theirs}, plan, recorder)
 
 
 async def take_turn(peer: type[Store], plan: Plan, recorder: Recorder, *, is_last: bool) -> bool:

@@ -13,7 +13,7 @@ from bitnexus.cluster.bench import run
 from bitnexus.cluster.bench.connection import Response, make_post, split_response
 from bitnexus.cluster.bench.figures import COPY_WORKLOADS, BenchError, Measure, Workload
 from bitnexus.cluster.bench.machine import describe_machine, describe_versions, find_file_system
-from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder
+from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder, merge
 from bitnexus.cluster.bench.processes import (
     cpu_s,
     idle_percent,
@@ -212,6 +212,7 @@ def test_a_figure_is_the_median_of_its_rounds() -> None:
         {Measure.PER_S: 90.0, Measure.P50_MS: 9.0},
         {Measure.PER_S: 20.0, Measure.P50_MS: 8.0},
     ]
-    recorder.add_median(LEDGER, Workload.SINGLE_64, trials)
+    for trial in trials:
+        recorder.add(LEDGER, Workload.SINGLE_64, trial)
 
-    assert [20.0, 8.0] == [one.value for one in recorder.figures]
+    assert [20.0, 8.0] == [one.value for one in merge(recorder.figures)]

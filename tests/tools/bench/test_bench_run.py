@@ -13,19 +13,17 @@ import pytest
 from bitnexus.cluster.bench.figures import (
     BenchError,
     Figure,
-    Machine,
     Measure,
-    Result,
     Skipped,
     Subject,
     Workload,
 )
 from bitnexus.cluster.bench.payments import Application
-from bitnexus.cluster.bench.plan import LEDGER, QUICK
+from bitnexus.cluster.bench.plan import LEDGER, QUICK, merge
 from bitnexus.cluster.bench.timings import Timings
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 from tools.bench import run
-from tools.bench.run import merge, run_all
+from tools.bench.run import run_all
 from tools.bench.store import Store, measure
 
 PLAN = replace(
@@ -98,13 +96,8 @@ async def test_the_ledger_takes_its_turn_in_every_round(monkeypatch):
     """Workloads shared with peers run in every round, and the others once beforehand."""
     measured = []
 
-    async def measure_ledger(plan, *, report):
-        report("measured")
+    async def measure_ledger(plan, _recorder):
         measured.append(plan.workloads)
-        machine = Machine("cpu", 2, 4096, "6", "ext4")
-        return Result(
-            measured_at="", commit="", machine=machine, versions={}, seconds=1.0, rounds=1
-        )
 
     monkeypatch.setattr(run, "measure_ledger", measure_ledger)
     monkeypatch.setattr(run, "measure_copy_reads", copy_reads := AsyncMock())
@@ -115,7 +108,7 @@ async def test_the_ledger_takes_its_turn_in_every_round(monkeypatch):
     once, *rounds = measured
     compared = {Workload.SINGLE_64, Workload.BATCHED, Workload.READ_64}
     assert [True] * 3 == [compared <= workloads for workloads in rounds]
-    assert frozenset(Workload) - rounds[0] == once
+    assert frozenset(Workload) - rounds[0] - {Workload.COPY_PAGES_8} == once
     assert 3 == copy_reads.await_count
 
 
