@@ -15,13 +15,10 @@ from typing import Final
 
 from bitnexus.cluster.bench.figures import BenchError
 
-IDLE_LOADS: Final = 4
-"""Idle CPU use is measured over this many round lengths, because idle nodes wake rarely."""
 _PROC: Final = Path("/proc")
 _TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 _OWN, _CHILDREN = slice(11, 13), slice(13, 15)
 """Positions of utime and stime, and of cutime and cstime, after the comm field of a stat file."""
-_ANON: Final = "RssAnon:"
 
 
 def with_children(pids: Iterable[int]) -> list[int]:
@@ -47,34 +44,29 @@ def main_thread_cpu_s(pid: int) -> float:
     return parse_cpu_ticks((thread / "stat").read_text(encoding="utf-8"), _OWN) / _TICKS_PER_S
 
 
-async def idle_percent(pids: Sequence[int], load_s: float) -> float:
-    """Return the CPU use of idle processes as a percentage of one core."""
-    seconds = IDLE_LOADS * load_s
-    before_s = cpu_s(pids)
-    await asyncio.sleep(seconds)
-    return 100 * (cpu_s(pids) - before_s) / seconds
+def is_idle(pids: Sequence[int], *, seconds: float, max_share: float) -> bool:
+    """Return whether the processes use less than a share of one core in the next `seconds`."""
+    before_s = cpu_s(with_children(pids))
+    time.sleep(seconds)
+    return cpu_s(with_children(pids)) - before_s < max_share * seconds
 
 
 def own_memory_mib(pids: Iterable[int]) -> float:
     """Return the total anonymous resident memory, which excludes mapped files and page cache."""
-    kib = 0
-    for pid in pids:
-        with suppress(FileNotFoundError, ProcessLookupError):
-            kib += parse_anonymous_kib((_PROC / str(pid) / "status").read_text(encoding="utf-8"))
-    return kib / 1024
+    return sum(status_kib(pid, "RssAnon") for pid in pids) / 1024
+
+
+def status_kib(pid: int, field: str) -> int:
+    """Return a size from /proc/PID/status, or 0 if the process has exited."""
+    with suppress(FileNotFoundError, ProcessLookupError):
+        status = (_PROC / str(pid) / "status").read_text(encoding="utf-8")
+        return sum(map(int, re.findall(rf"(?m)^{field}:\s+(\d+)", status)))
+    return 0
 
 
 def parse_cpu_ticks(stat: str, fields: slice) -> int:
     """Return the sum of these times in the contents of /proc/PID/stat, in clock ticks."""
     return sum(map(int, stat.rpartition(")")[2].split()[fields]))
-
-
-def parse_anonymous_kib(status: str) -> int:
-    """Return RssAnon from the contents of /proc/PID/status, or 0 if the process has exited."""
-    for line in status.splitlines():
-        if line.startswith(_ANON):
-            return int(line.removeprefix(_ANON).split()[0])
-    return 0
 
 
 def _tree(pid: int) -> Iterator[int]:

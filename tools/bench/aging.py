@@ -18,6 +18,7 @@ from typing import Final
 import psycopg
 
 from bitnexus.cluster.bench.figures import BenchError
+from bitnexus.cluster.output import print_line
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from tools.bench.aging_cost import Cost
 from tools.bench.aging_jobs import all_jobs
@@ -42,7 +43,7 @@ def main(arguments: Sequence[str]) -> int:
         DirectoryLock(Path(options.keep or directory, f"{options.variant}.lock")),
     ):
         subjects = dict(_subjects(options, Path(directory).resolve()))
-        _print(_ROW.format("job", "payments", "CPU s", "elapsed s", "MiB", "result bytes"))
+        print_line(_ROW.format("job", "payments", "CPU s", "elapsed s", "MiB", "result bytes"))
         succeeded = [
             _compare(name, job, subjects, options.rounds)
             for name, job in jobs.items()
@@ -90,10 +91,10 @@ def _compare(
         try:
             runs = [_run(job, subject) for _ in range(max(1, rounds))]
         except (BenchError, OSError, psycopg.Error) as error:
-            _print(f"{name:32}{label:>20}  failed: {' '.join(str(error).split())}")
+            print_line(f"{name:32}{label:>20}  failed: {' '.join(str(error).split())}")
             continue
         costs[release, payments] = cost = min(map(astuple, runs))
-        _print(_ROW.format(name, label, *map(format, cost, _FORMATS)))
+        print_line(_ROW.format(name, label, *map(format, cost, _FORMATS)))
     sizes = sorted({payments for _, payments in subjects})
     smallest, largest = ("current", sizes[0]), ("current", sizes[-1])
     for label, above, below in (
@@ -102,7 +103,7 @@ def _compare(
     ):
         if above != below and above in costs and below in costs:
             pairs = zip(costs[above], costs[below], strict=True)
-            _print(_ROW.format(name, label, *(f"{a / b:.2f}x" if b else "" for a, b in pairs)))
+            print_line(_ROW.format(name, label, *(f"{a / b:.2f}x" if b else "" for a, b in pairs)))
     return all(("current", payments) in costs for payments in sizes)
 
 
@@ -112,11 +113,6 @@ def _run(job: Callable[[Subject], Cost], subject: Subject) -> Cost:
         return job(subject)
     finally:
         shutil.rmtree(subject.scratch)
-
-
-def _print(line: str) -> None:
-    sys.stdout.write(line + "\n")
-    sys.stdout.flush()
 
 
 if __name__ == "__main__":

@@ -9,12 +9,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from bitnexus.cluster.bench.processes import cpu_s, own_memory_mib, with_children
+from bitnexus.cluster.bench.processes import cpu_s, is_idle, own_memory_mib, with_children
 
 _SAMPLE_S: Final = 0.05
-_SETTLE_S: Final = 0.2
 _SETTLE_SAMPLES: Final = 15
-_IDLE_SHARE: Final = 0.04
 
 
 @dataclass
@@ -50,12 +48,10 @@ def measured() -> Iterator[Cost]:
         sampler.join()
 
 
-def settle(samples: int = _SETTLE_SAMPLES) -> None:
-    """Wait until a node has no background work left, by default for a few seconds at most."""
-    for _ in range(samples):
-        before_s = _cpu_s()
-        time.sleep(_SETTLE_S)
-        if _cpu_s() - before_s < _IDLE_SHARE * _SETTLE_S:
+def settle() -> None:
+    """Wait until a node has no background work left, for a few seconds at most."""
+    for _ in range(_SETTLE_SAMPLES):
+        if is_idle([os.getpid()], seconds=0.2, max_share=0.04):
             return
 
 

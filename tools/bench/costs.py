@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from bitnexus import LedgerClientError
 from bitnexus.cluster.bench.figures import BenchError
+from bitnexus.cluster.output import print_line, print_lines
 from tools.bench.costs_jobs import ACCOUNTS, SECTIONS, Section, Size
 from tools.bench.costs_kinds import Job
 from tools.bench.costs_site import FEW, FEW_ROWS, MANY, Shape, Tenant, running_site
@@ -59,11 +60,11 @@ def main(arguments: Sequence[str]) -> int:
         if not any(_matches(job, [pattern]) for section in SECTIONS for job in section.jobs):
             parser.error(f"no job matches {pattern!r}. tools/bench/costs_jobs.py lists the jobs")
     shape = Shape.draw(options.seed)
-    _print(str(shape))
+    print_line(str(shape))
     list(all_commands())  # imports the commands, so that no job pays for that
     small, large = measure_all(shape, [options.rows, FACTOR * options.rows], options.only)
     lines, findings = compare(small, large)
-    _print("\n".join([*lines, "", *(findings or ["No cost grows faster than its job."])]))
+    print_lines([*lines, "", *(findings or ["No cost grows faster than its job."])])
     return int(bool(findings))
 
 
@@ -111,7 +112,7 @@ def measure_all(shape: Shape, sizes: Sequence[int], patterns: Sequence[str]) -> 
         for section in SECTIONS:
             jobs = [job for job in section.jobs if section.is_setup or _matches(job, patterns)]
             for size in section.sizes if jobs else ():
-                _print(f"Running {section.title} [{size.label}]")
+                print_line(f"Running {section.title} [{size.label}]")
                 tenants = [Tenant(site, size.tenant, size.rows(site)) for site in sites]
                 for job, (tenant, own) in product(jobs, zip(tenants, costs, strict=True)):
                     try:
@@ -153,11 +154,6 @@ def _measure(section: Section, size: Size, job: Job, tenant: Tenant) -> Cost:
         requests=requests + site.requests() if size.grows else 0,
         list_size=len(repr(result)) if section.lists else None,
     )
-
-
-def _print(text: str) -> None:
-    sys.stdout.write(text + "\n")
-    sys.stdout.flush()
 
 
 if __name__ == "__main__":

@@ -31,7 +31,7 @@ from typer.testing import CliRunner
 
 from bitnexus import Ledger, id_to_uuid
 from bitnexus.cluster.bench.figures import BenchError
-from bitnexus.cluster.bench.processes import cpu_s, with_children
+from bitnexus.cluster.bench.processes import cpu_s, is_idle, with_children
 from bitnexus.cluster.bench.secure_loads import write_certificates
 from bitnexus.cluster.bench.stage import parse_metrics
 from bitnexus.cluster.cli.app import app
@@ -48,7 +48,6 @@ FEW: Final = "few"
 MANY: Final = "many"
 FEW_ROWS: Final = 20
 _TIMEOUT_S: Final = 600
-_IDLE_CPU_S: Final = 0.03
 YEAR: Final = datetime.now(UTC).year - 1
 _IDS: Final = count()
 
@@ -232,9 +231,7 @@ class Site:
         self.wait_for_copies()
         self.database.execute("VACUUM ANALYZE")
         for _ in range(10):  # no metric reports that a date index has saved
-            before_s = self.cpu_s()
-            time.sleep(0.3)
-            if self.cpu_s() - before_s < _IDLE_CPU_S:
+            if is_idle(self.pids, seconds=0.3, max_share=0.1):
                 return
 
     def _metrics(self) -> list[str]:

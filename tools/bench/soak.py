@@ -6,7 +6,6 @@ import base64
 import json
 import math
 import os
-import re
 import shutil
 import sys
 import tempfile
@@ -28,12 +27,14 @@ from bitnexus.cluster.bench.processes import (
     cpu_s,
     output_of,
     own_memory_mib,
+    status_kib,
     with_children,
 )
 from bitnexus.cluster.bench.secure_loads import secured
 from bitnexus.cluster.bench.stage import Stage, options_for, running, runs_module, wait_until
 from bitnexus.cluster.bench.timings import Timings
 from bitnexus.cluster.local.supervisor import EMBEDDED
+from bitnexus.cluster.output import print_line, print_lines
 from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node import index
 from bitnexus.node.client.errors import LedgerClientError
@@ -106,7 +107,7 @@ class _Soak:
             rows.append(row)
             header = zip(*map(str.split, row), strict=True) if minute == 1 else ()
             for cells in (*header, map(round, row.values())):
-                _print("".join(f"{cell:>7}" for cell in cells))
+                print_line("".join(f"{cell:>7}" for cell in cells))
         # The last block has one webhook, so a relay without lag has delivered everything.
         await client.transfer(payments.NAME % 0, _REPORTED, "1", "EUR")
         await wait_until(
@@ -117,7 +118,7 @@ class _Soak:
         if self._receiver.received != expected:
             findings.append(f"the relay delivered {self._receiver.received} of {expected} webhooks")
         if minutes < JUDGED_MINUTES:
-            _print(f"Growth is not checked in a run of less than {JUDGED_MINUTES} minutes.")
+            print_line(f"Growth is not checked in a run of less than {JUDGED_MINUTES} minutes.")
             return findings
         return findings + find_growth(rows)
 
@@ -182,7 +183,7 @@ class _Soak:
             raise BenchError("the relay has exited")
         memory = {f"{kind} MiB": own_memory_mib(pids) for kind, pids in kinds.items()}
         lasting = [*(tree[0] for tree in trees.values()), *indexes]
-        memory["VmPTE KiB"] = sum(map(_page_tables_kib, lasting)) / len(trees)
+        memory["VmPTE KiB"] = sum(status_kib(pid, "VmPTE") for pid in lasting) / len(trees)
         return memory | {
             f"{kind} fds": sum(map(_descriptors, pids)) for kind, pids in kinds.items()
         }
@@ -197,7 +198,7 @@ class _Soak:
             if Alarm.parse(alarm).code is not AlarmCode.DISKFILLS  # three days would need 160 GB
         }
         for alarm in alarms - self._alarms:
-            _print(alarm)
+            print_line(alarm)
         self._alarms |= alarms
         newest = max(view.applied_index for view in views)
         return {
@@ -227,13 +228,6 @@ def _make_mistakes(client: CarelessClient) -> None:
     client.send_forbidden_batch()
     client.abandon_batch()
     client.fail_handshake()
-
-
-def _page_tables_kib(pid: int) -> int:
-    with suppress(FileNotFoundError, ProcessLookupError):  # the process has exited
-        status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
-        return sum(map(int, re.findall(r"VmPTE:\s+(\d+)", status)))
-    return 0
 
 
 def _descriptors(pid: int) -> int:
@@ -293,7 +287,9 @@ async def _run(directory: Path, minutes: float, findings: list[str]) -> None:
         await output_of(*_BITNEXUS, "verify", "--data-dir", first, "--postgres", dsn)
         for other in others:
             await output_of(*_BITNEXUS, "verify", "--data-dir", other)
-        _print(f"Verified the nodes, the backup and PostgreSQL. Webhooks: {receiver.received:,}")
+        print_line(
+            f"Verified the nodes, the backup and PostgreSQL. Webhooks: {receiver.received:,}"
+        )
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -304,21 +300,16 @@ def main(arguments: Sequence[str]) -> int:
     if not 0 < minutes < math.inf:
         parser.error("--minutes must be a positive number")
     directory = Path(tempfile.mkdtemp(prefix="bitnexus-soak-"))
-    _print(f"Data and logs are in {directory}, which is removed if the test passes.")
+    print_line(f"Data and logs are in {directory}, which is removed if the test passes.")
     findings: list[str] = []
     try:
         uvloop.run(_run(directory, minutes, findings))
     except* (BenchError, LedgerClientError) as errors:
         findings += map(str, errors.exceptions)
-    _print("\n".join(f"FAILED: {one}" for one in findings) or "PASSED")
+    print_lines([f"FAILED: {finding}" for finding in findings] or ["PASSED"])
     if not findings:
         shutil.rmtree(directory)
     return 1 if findings else 0
-
-
-def _print(line: str) -> None:
-    sys.stdout.write(line + "\n")
-    sys.stdout.flush()
 
 
 if __name__ == "__main__":

@@ -24,7 +24,7 @@ from uuid import uuid4
 
 import httpx
 
-from bitnexus.cluster.bench.processes import cpu_s, idle_percent, with_children
+from bitnexus.cluster.bench.processes import cpu_s, is_idle, with_children
 from bitnexus.cluster.local.directory import free_ports
 from bitnexus.cluster.new.directories import CA_FILE, make_cluster
 from bitnexus.cluster.new.machines import plan_machines
@@ -43,7 +43,6 @@ MAX_CPU_RATIO: Final = 1.03
 MAX_START_DELAY_S: Final = 10.0
 _HOST: Final = "127.0.0.1"
 _TURN_PAYMENTS: Final = 40
-_IDLE_PERCENT: Final = 10
 _SAVED_BLOCKS: Final = 2_000
 _PAYMENT: Final = {"from": "c:payer", "to": "shop", "amount": "1", "currency": "EUR"}
 
@@ -125,7 +124,8 @@ def measure(configs: list[NodeConfig], live: int, turns: int) -> tuple[list[floa
             pass
     with ExitStack() as stack:
         nodes = [stack.enter_context(running(config)) for config in configs]
-        _wait_until_idle([pid for _, pid, _ in nodes])
+        while not is_idle([pid for _, pid, _ in nodes], seconds=2, max_share=0.1):
+            pass  # the date indexes still read the chains, and the second node has started later
         secrets, used_s = [cycle([0]), cycle(range(live))], [0.0, 0.0]
         for turn in range(-1, turns):  # the first turn warms up
             for side, (http, pid, _) in enumerate(nodes):
@@ -137,12 +137,6 @@ def measure(configs: list[NodeConfig], live: int, turns: int) -> tuple[list[floa
                     assert paid.status_code == HTTPStatus.CREATED, paid.text
                 used_s[side] += (cpu_s(with_children([pid])) - before_s) * (turn >= 0)
         return [one[2] for one in nodes], [1000 * one / turns / _TURN_PAYMENTS for one in used_s]
-
-
-def _wait_until_idle(pids: list[int]) -> None:
-    """Wait until the date indexes have read the chains. The second node has started later."""
-    while asyncio.run(idle_percent(with_children(pids), 0.5)) > _IDLE_PERCENT:
-        pass
 
 
 def main() -> int:

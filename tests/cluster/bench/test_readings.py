@@ -16,11 +16,10 @@ from bitnexus.cluster.bench.machine import describe_machine, describe_versions, 
 from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder, merge
 from bitnexus.cluster.bench.processes import (
     cpu_s,
-    idle_percent,
+    is_idle,
     main_thread_cpu_s,
     output_of,
     own_memory_mib,
-    parse_anonymous_kib,
     parse_cpu_ticks,
     with_children,
 )
@@ -108,16 +107,20 @@ def test_cpu_time_is_not_rounded_to_ticks():
     assert time.process_time() <= cpu_s([pid])
 
 
-def test_memory_counts_only_anonymous_pages() -> None:
-    assert 512 == parse_anonymous_kib("VmRSS:\t  9000 kB\nRssAnon:\t     512 kB\nRssFile:\t 1 kB")
-    assert 0 == parse_anonymous_kib("Name:\tgone\nState:\tZ (zombie)\n")
+def test_memory_counts_only_anonymous_pages(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("bitnexus.cluster.bench.processes._PROC", tmp_path)
+    statuses = ("VmRSS:\t  9000 kB\nRssAnon:\t     512 kB\nRssFile:\t 1 kB", "State:\tZ (zombie)\n")
+    for pid, status in enumerate(statuses):
+        (tmp_path / str(pid)).mkdir()
+        (tmp_path / str(pid) / "status").write_text(status)
+    assert 0.5 == own_memory_mib([0, 1, 2])
 
 
-@pytest.mark.asyncio
-async def test_idle_time_is_a_share_of_one_core(monkeypatch):
+@pytest.mark.parametrize(("max_share", "expected"), [(0.1, False), (0.3, True)])
+def test_idle_time_is_a_share_of_one_core(monkeypatch, max_share, expected):
     readings = iter((7.0, 7.002))
     monkeypatch.setattr("bitnexus.cluster.bench.processes.cpu_s", lambda _pids: next(readings))
-    assert pytest.approx(5.0) == await idle_percent([1], 0.01)
+    assert expected == is_idle([], seconds=0.01, max_share=max_share)
 
 
 def test_this_process_is_measured() -> None:
