@@ -27,6 +27,7 @@ from bitnexus.cluster.cli.node_options import ClientOptions, FilterOptions, with
 from bitnexus.cluster.cli.proof_report import OnEntry
 from bitnexus.cluster.cli.trust_options import TrustOptions
 from bitnexus.cluster.errors import CommandError, ExitCode, exit_on
+from bitnexus.cluster.files import naming, new_file
 from bitnexus.cluster.output import TextTable, counted, print_line, print_note
 from bitnexus.node.protocol.account_types import Statement, StatementRow, encode_exact
 from bitnexus.node.protocol.input.times import parse_moment, parse_zone, time_text
@@ -288,24 +289,13 @@ async def _write_records(
     return count
 
 
-async def _records(
+def _records(
     ledger: LedgerClient, user: str, wanted: StatementOptions
 ) -> AsyncIterator[HistoryItem]:
-    (since, until), after = wanted.period(), None
-    while True:
-        page = await ledger.history_page(
-            user,
-            limit=MAX_PAGE,
-            after=after,
-            order="asc",
-            since=since,
-            until=until,
-            kind=wanted.kind,
-        )
-        for item in page.transactions:
-            yield item
-        if (after := page.next) is None:
-            return
+    since, until = wanted.period()
+    return ledger.transactions(
+        user, order="asc", page_size=MAX_PAGE, since=since, until=until, kind=wanted.kind
+    )
 
 
 async def _records_by_date(
@@ -376,17 +366,8 @@ def new_output(output: Path | None) -> Iterator[BinaryIO]:
         yield sys.stdout.buffer
         sys.stdout.buffer.flush()
         return
-    try:
-        with output.open("xb") as stream:
-            try:
-                yield stream
-            except BaseException:
-                output.unlink()
-                raise
-    except FileExistsError as error:
-        raise CommandError(f"{output} already exists", ExitCode.ALREADY_THERE) from error
-    except OSError as error:
-        raise CommandError(f"{output}: {error.strerror}", ExitCode.INPUT) from error
+    with naming(output), new_file(output) as stream:
+        yield stream
 
 
 def check_days(options: dict[str, str | None]) -> None:
