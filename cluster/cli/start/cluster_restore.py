@@ -1,6 +1,6 @@
 """`bitnexus cluster restore`: continues a lost cluster from a backup and its recovery key."""
 
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Annotated
 
@@ -19,11 +19,7 @@ from bitnexus.cluster.cli.start.cluster_new import (
     parse_ports,
 )
 from bitnexus.cluster.cli.start.recover import (
-    DeferAuditOption,
-    IgnorePostgresOption,
-    IgnoreRepositoryOption,
-    InsistOption,
-    ReplaceProductionOption,
+    RecoveryOptions,
     print_plan,
     recovery_document,
 )
@@ -61,18 +57,13 @@ class RestoredCluster:
         typer.Option(metavar=LOCATION, help="Continue backups here, and keep its newer blocks."),
     ] = None
     postgres: PostgresOption = None
-    ignore_postgres: IgnorePostgresOption = False
-    ignore_repository: IgnoreRepositoryOption = False
-    defer_audit: DeferAuditOption = False
-    insist: InsistOption = False
-    replace_production: ReplaceProductionOption = False
     tls_san: TlsSanOption = None
     as_json: JsonOption = False
 
 
 @with_options()
 @cleaning_up()
-def restore(*, options: RestoredCluster) -> None:
+def restore(*, options: RestoredCluster, choices: RecoveryOptions) -> None:
     """Continue a lost cluster on a new node, from a backup and the recovery key alone.
 
     The cluster id and the receipts in the backup stay valid, and the chain records the recovery.
@@ -84,7 +75,7 @@ def restore(*, options: RestoredCluster) -> None:
             "docs/operate/restoring.md#from-a-backup"
         )
         raise CommandError(f"{detail}, then pass --unsafe", ExitCode.USAGE)
-    _require_copies(options)
+    _require_copies(options, choices)
     (machine,) = plan_machines(
         [options.node],
         names=[options.name],
@@ -97,14 +88,10 @@ def restore(*, options: RestoredCluster) -> None:
     backups = backup_settings(options.backup_repository)
     request = RecoveryRequest(
         is_confirmed=True,
-        defers_audit=options.defer_audit,
-        ignores_responding=options.insist,
-        replaces_production=options.replace_production,
         backup=options.from_backup,
         until=options.until,
-        ignores_postgres=options.ignore_postgres,
-        ignores_repository=options.ignore_repository,
         recovery_key=options.recovery_key,
+        **asdict(choices),
     )
     genesis, result = restore_cluster(
         options.directory,
@@ -122,29 +109,28 @@ def restore(*, options: RestoredCluster) -> None:
         return
     print_plan(result, request)
     print_line(f"created {options.directory} for {genesis.name} with cluster id {identifier}")
-    _print_next_steps(options, machine)
+    _print_next_steps(options, machine, may_be_drill=_is_drill(choices))
 
 
-def _is_drill(options: RestoredCluster) -> bool:
-    return options.insist and not options.replace_production
+def _is_drill(choices: RecoveryOptions) -> bool:
+    return choices.ignores_responding and not choices.replaces_production
 
 
-def _require_copies(options: RestoredCluster) -> None:
+def _require_copies(options: RestoredCluster, choices: RecoveryOptions) -> None:
     """Require a decision about each copy, because a backup does not show which copies exist."""
     missing = []
-    if not (options.postgres or options.ignore_postgres):
+    if not (options.postgres or choices.ignores_postgres):
         missing.append("--postgres DSN, or --ignore-postgres if the cluster had no PostgreSQL copy")
-    if not (options.backup_repository or options.ignore_repository):
+    if not (options.backup_repository or choices.ignores_repository):
         missing.append("--backup-repository LOCATION, or --ignore-repository for no backups")
-    if missing and not (options.until or _is_drill(options)):
+    if missing and not (options.until or _is_drill(choices)):
         detail = "the cluster's copies may have newer payments than the backup"
         raise CommandError(f"{detail}. Pass {'. Also pass '.join(missing)}", ExitCode.USAGE)
 
 
-def _print_next_steps(options: RestoredCluster, machine: Machine) -> None:
+def _print_next_steps(options: RestoredCluster, machine: Machine, *, may_be_drill: bool) -> None:
     place = options.directory / machine.name
     print_line(f"{SETTINGS_NOT_RESTORED} {place}/node.toml")
-    may_be_drill = _is_drill(options)
     print_line("next:")
     if is_loopback(machine.host):
         print_line(f"    bitnexus node run --data-dir {place}")

@@ -2,12 +2,13 @@
 
 import shlex
 from collections.abc import Sequence
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
-from bitnexus.cluster.cli.node_options import LOCATION, JsonOption, UntilOption
+from bitnexus.cluster.cli.node_options import LOCATION, JsonOption, UntilOption, with_options
 from bitnexus.cluster.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.cluster.offline.restore import open_source
 from bitnexus.cluster.output import print_line, write_json
@@ -23,49 +24,56 @@ from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX
 from bitnexus.node.recovery.copies.copy import Span
 
-InsistOption = Annotated[
-    bool,
-    typer.Option(
-        "--although-they-answer",
-        help="Recover even if other members respond. This can cause split brain.",
-    ),
-]
-ReplaceProductionOption = Annotated[
-    bool,
-    typer.Option(
-        "--replace-production",
-        help="Recover with a backup repository or PostgreSQL even if other members respond. "
-        "They will stop, or lose their copy.",
-    ),
-]
-DeferAuditOption = Annotated[
-    bool,
-    typer.Option(
-        "--defer-audit",
-        help="Trust the node's own blocks, and check the decisions in all other blocks later, "
-        "while the node serves.",
-    ),
-]
-IgnorePostgresOption = Annotated[
-    bool,
-    typer.Option(
-        "--ignore-postgres",
-        help="Skip the comparison with the PostgreSQL database, and discard its newer blocks.",
-    ),
-]
-IgnoreRepositoryOption = Annotated[
-    bool,
-    typer.Option(
-        "--ignore-repository",
-        help="Recover even if all or part of the backup repository is unreadable, and discard the "
-        "newer blocks that cannot be appended.",
-    ),
-]
 _SHOWN_NAMES: Final = 20
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecoveryOptions:
+    """The fields of `RecoveryRequest` that `node recover` and `cluster restore` share."""
+
+    ignores_responding: Annotated[
+        bool,
+        typer.Option(
+            "--although-they-answer",
+            help="Recover even if other members respond. This can cause split brain.",
+        ),
+    ] = False
+    replaces_production: Annotated[
+        bool,
+        typer.Option(
+            "--replace-production",
+            help="Recover with a backup repository or PostgreSQL even if other members respond. "
+            "They will stop, or lose their copy.",
+        ),
+    ] = False
+    ignores_postgres: Annotated[
+        bool,
+        typer.Option(
+            "--ignore-postgres",
+            help="Skip the comparison with the PostgreSQL database, and discard its newer blocks.",
+        ),
+    ] = False
+    ignores_repository: Annotated[
+        bool,
+        typer.Option(
+            "--ignore-repository",
+            help="Recover even if all or part of the backup repository is unreadable, and discard "
+            "the newer blocks that cannot be appended.",
+        ),
+    ] = False
+    defers_audit: Annotated[
+        bool,
+        typer.Option(
+            "--defer-audit",
+            help="Trust the node's own blocks, and check the decisions in all other blocks later, "
+            "while the node serves.",
+        ),
+    ] = False
+
+
+@with_options()
 @cleaning_up()
-def recover_command(  # noqa: PLR0913 - one argument per option
+def recover_command(
     *,
     data_dir: Annotated[Path, typer.Option(help="The data directory of the surviving node.")],
     unsafe: Annotated[
@@ -87,11 +95,7 @@ def recover_command(  # noqa: PLR0913 - one argument per option
         Path | None,
         typer.Option(metavar="FILE", help="Recover as a new node, with the recovery key."),
     ] = None,
-    insist: InsistOption = False,
-    replace_production: ReplaceProductionOption = False,
-    ignore_postgres: IgnorePostgresOption = False,
-    ignore_repository: IgnoreRepositoryOption = False,
-    defer_audit: DeferAuditOption = False,
+    choices: RecoveryOptions,
     as_json: JsonOption = False,
 ) -> None:
     """Force a single-node cluster from a stopped node after permanent quorum loss.
@@ -107,15 +111,11 @@ def recover_command(  # noqa: PLR0913 - one argument per option
     if until is not None and from_backup is None:
         raise CommandError("--until requires --from-backup", ExitCode.USAGE)
     request = RecoveryRequest(
-        defers_audit=defer_audit,
         is_confirmed=yes,
-        ignores_responding=insist,
-        replaces_production=replace_production,
         backup=from_backup,
-        ignores_postgres=ignore_postgres,
-        ignores_repository=ignore_repository,
         until=until,
         recovery_key=recovery_key,
+        **asdict(choices),
     )
     source = None if request.backup is None else open_source(request.backup, request.until)
     result = run_recovery(data_dir, request, source)
