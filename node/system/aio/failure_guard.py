@@ -37,7 +37,11 @@ class FailureGuard(Guard):
     __slots__ = ("failed",)
 
     def __init__(self, on_failure: Callable[[BaseException], None]) -> None:
-        super().__init__(self._fail_by(on_failure))
+        def fail(error: Exception) -> None:
+            self.failed = True
+            on_failure(error)
+
+        super().__init__(fail)
         self.failed = False
 
     def run(self, function: Callable[[], None]) -> None:
@@ -45,10 +49,3 @@ class FailureGuard(Guard):
         if not self.failed:
             with self:
                 function()
-
-    def _fail_by(self, on_failure: Callable[[BaseException], None]) -> Callable[[Exception], None]:
-        def fail(error: Exception) -> None:
-            self.failed = True
-            on_failure(error)
-
-        return fail
