@@ -1,11 +1,11 @@
-"""Encodes and validates batches of plain records in a few calls of msgspec.
+"""Validates batches of plain records in a few calls of msgspec.
 
 A typed decoder validates *plain* transactions, which have short names and a shallow payload.
 Success here proves that the transactions are valid, but failure is inconclusive. The caller then
 runs `check_transaction` on each transaction, which also reports the error.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from types import GenericAlias
 from typing import Annotated, Any, Final
 
@@ -38,21 +38,19 @@ def _nested(depth: int) -> Any:  # noqa: ANN401 - builds a type at runtime for m
     return _Scalar | GenericAlias(list, (inner,)) | GenericAlias(dict, (str, inner))
 
 
-PlainPayload: Any = _nested(_DEPTH)
+_Payload: Any = _nested(_DEPTH)
 """The type of a shallow payload without non-finite numbers or bytes."""
-PlainUserId = Annotated[
-    str, Meta(min_length=1, max_length=MAX_USER_ID_BYTES // _MAX_CHARACTER_BYTES)
-]
-PlainKind = Annotated[str, Meta(min_length=1, max_length=MAX_KIND_BYTES // _MAX_CHARACTER_BYTES)]
+_UserId = Annotated[str, Meta(min_length=1, max_length=MAX_USER_ID_BYTES // _MAX_CHARACTER_BYTES)]
+_Kind = Annotated[str, Meta(min_length=1, max_length=MAX_KIND_BYTES // _MAX_CHARACTER_BYTES)]
 
 
 class _Plain(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
     """A fully decoded plain transaction."""
 
     id: Annotated[bytes, Meta(min_length=TRANSACTION_ID_BYTES, max_length=TRANSACTION_ID_BYTES)]
-    user_id: PlainUserId
-    kind: PlainKind
-    payload: PlainPayload
+    user_id: _UserId
+    kind: _Kind
+    payload: _Payload
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(list[_Plain])
@@ -78,16 +76,3 @@ def are_plain(transactions: Sequence[bytes]) -> bool:
     if encoded != list(transactions) or _NUL_ESCAPE in _JSON_ENCODER.encode(decoded):
         return False
     return RESERVED_KINDS.isdisjoint([record.kind for record in decoded])
-
-
-def encode_plain(fields: Iterable[tuple[bytes, str, str, object]]) -> list[bytes] | None:
-    """Encode `(id, user_id, kind, payload)` tuples that already have the plain types.
-
-    Return None if a transaction or an integer in it is too large. The caller must have excluded NUL
-    characters and reserved kinds.
-    """
-    try:
-        encoded = list(map(ENCODER.encode, fields))
-    except OverflowError:
-        return None
-    return None if max(map(len, encoded), default=0) > MAX_TRANSACTION_BYTES else encoded

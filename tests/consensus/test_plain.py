@@ -1,4 +1,4 @@
-"""Checking and encoding transactions in batches is never less strict than one by one."""
+"""Checking transactions in batches is never less strict than one by one."""
 
 import uuid
 
@@ -16,12 +16,8 @@ from bitnexus.consensus.block import (
     check_transaction,
     encode_transaction,
 )
-from bitnexus.consensus.fast_codec import (
-    are_plain,
-    encode_plain,
-)
+from bitnexus.consensus.fast_codec import are_plain
 
-_IDS = st.uuids().map(lambda one: one.bytes)
 _SCALARS = (
     st.none()
     | st.booleans()
@@ -52,17 +48,6 @@ def is_valid(raw):
         return check_transaction(raw).kind not in RESERVED_KINDS
     except InvalidTransactionError:
         return False
-
-
-@given(st.lists(st.tuples(_IDS, _PAYLOADS), max_size=5))
-def test_batch_encoding_equals_single_encoding(news):
-    expected = [
-        encode_transaction(transaction_id=one, user_id="alice", kind="deposit", payload=payload)
-        for one, payload in news
-    ]
-    encoded = encode_plain([(one, "alice", "deposit", payload) for one, payload in news])
-    assert expected == encoded
-    assert all(map(is_valid, expected))
 
 
 def test_plain_transactions_are_plain():
@@ -134,9 +119,3 @@ def test_misplaced_boundary_is_rejected():
     joined = transaction() + transaction()
     assert not are_plain([joined[:20], joined[20:]])
     assert not are_plain([joined, b""])
-
-
-def test_numbers_and_sizes_that_do_not_fit_are_not_encoded():
-    """The caller then encodes them one by one to find the error."""
-    assert encode_plain([(b"i" * 16, "u", "k", 2**64)]) is None
-    assert encode_plain([(b"i" * 16, "u", "k", "x" * MAX_TRANSACTION_BYTES)]) is None

@@ -20,15 +20,14 @@ from msgspec import UNSET, UnsetType
 from bitnexus.consensus.accounts.signatures import content_of
 from bitnexus.consensus.block import (
     MAX_TRANSACTION_BYTES,
-    RESERVED_KINDS,
     TRANSACTION_ID_BYTES,
     InvalidTransactionError,
     encode_transaction,
     transaction_ids,
 )
 from bitnexus.consensus.decisions import OPERATION_MARK
-from bitnexus.consensus.fast_codec import PlainKind, PlainPayload, PlainUserId, encode_plain
-from bitnexus.consensus.payload import DECODE_ERRORS
+from bitnexus.consensus.fast_codec import are_plain
+from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER
 from bitnexus.consensus.transaction import is_reserved
 from bitnexus.node.api.decoding.known_fields import describe_fields
 from bitnexus.node.protocol.batch_limits import MAX_BATCH_TRANSACTIONS, MAX_BODY_BYTES, check_batch
@@ -78,28 +77,6 @@ class _Incoming(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     signatures: Signatures | UnsetType | None = UNSET
 
 
-class _Plain(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """A transaction that qualifies for the fast path, `encode_plain`."""
-
-    user_id: PlainUserId
-    kind: PlainKind
-    payload: PlainPayload
-    id: UUID | UnsetType | None = UNSET
-
-
-class _PlainInBatch(_Plain, forbid_unknown_fields=True, gc=False):
-    """A transaction of a batch that qualifies for the fast path. It may have a key."""
-
-    key: str | UnsetType = UNSET
-
-
-class _PlainSlice(NamedTuple):
-    """The encoded transactions of a slice, and the number of quotes expected in their JSON."""
-
-    transactions: list[bytes]
-    quotes: int
-
-
 class _RawBatch(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """A batch that is split into transactions, each of which is still raw JSON."""
 
@@ -138,10 +115,7 @@ _BATCH_DECODER: Final = msgspec.json.Decoder(_RawBatch)
 _OUTLINES_DECODER: Final = msgspec.json.Decoder(_Outlines)
 _ONE_DECODER: Final = msgspec.json.Decoder(_Incoming)
 _SLICE_DECODER: Final = msgspec.json.Decoder(list[_Incoming])
-_PLAIN_DECODER: Final = msgspec.json.Decoder(list[_PlainInBatch])
-_PLAIN_SINGLE_DECODER: Final = msgspec.json.Decoder(_Plain)
 _ENCODER: Final = msgspec.json.Encoder()
-_NUL_ESCAPE: Final = b"\\u0000"
 
 
 def _refuse_constant(name: str) -> None:
@@ -269,11 +243,6 @@ def count_quotes(text: bytes) -> int:
     return text.count(b'"')
 
 
-def _may_have_nul(text: bytes) -> bool:
-    """Return whether JSON may contain an escaped NUL. A fast search for a backslash runs first."""
-    return b"\\" in text and _NUL_ESCAPE in text
-
-
 def _read_single(head: _Either, body: bytes, new_ids: _NewIds, notes: _Notes) -> bytes:
     for name in ("user_id", "kind", "payload"):
         if getattr(head, name) is UNSET:
@@ -291,15 +260,19 @@ def _read_single(head: _Either, body: bytes, new_ids: _NewIds, notes: _Notes) ->
 
 
 def read_plain_singles(bodies: Sequence[bytes], new_ids: _NewIds) -> list[bytes] | None:
-    """Decode single-transaction bodies on the fast path. Return None if any does not qualify."""
+    """Decode single-transaction bodies together. Return None unless all are plain, without keys."""
     try:
-        items = [_PLAIN_SINGLE_DECODER.decode(body) for body in bodies]
+        items = list(map(_ONE_DECODER.decode, bodies))
     except DECODE_ERRORS:
         return None
     text = b"[%b]" % b",".join(bodies)
-    plain = _encode_plain(text, items, _ids_of(items), new_ids)
+    if any(new.key is not UNSET for new in items):
+        return None
+    transactions = _encode_together(text, items, new_ids, set())
     # A duplicate key can only add quotes, so equal totals prove that no body has a duplicate.
-    return None if plain is None or plain.quotes != count_quotes(text) else plain.transactions
+    if transactions is None or count_quotes(_ENCODER.encode(items)) != count_quotes(text):
+        return None
+    return transactions
 
 
 def _refuse_both(head: _Either) -> None:
@@ -318,14 +291,10 @@ async def _read_batch(texts: list[msgspec.Raw], body: bytes, new_ids: _NewIds) -
     for first, part in _slices(texts, len(body)):
         if first:
             await asyncio.sleep(0)  # A slice takes about a millisecond.
-        plain = _read_plain(part, new_ids, notes)
-        if plain is not None:
-            transactions += plain.transactions
-            quotes += plain.quotes
-            continue
-        incoming = _decode_slice(first, part)
+        array = b"[%b]" % b",".join(part)
+        incoming = _decode_slice(first, part, array)
         quotes += count_quotes(_ENCODER.encode(incoming))
-        transactions += [
+        transactions += _encode_together(array, incoming, new_ids, notes.keyed_ids) or [
             _encode(one, bytes(text), f"$.transactions[{position}]", new_ids, notes)
             for position, (one, text) in enumerate(zip(incoming, part, strict=True), first)
         ]
@@ -342,53 +311,41 @@ def check_ordered_batch(field: str, count: int, size_bytes: int) -> None:
         raise _too_large(f"$.{field}", error.detail) from None
 
 
-def _read_plain(texts: list[msgspec.Raw], new_ids: _NewIds, notes: _Notes) -> _PlainSlice | None:
-    """Decode a slice on the fast path. Return None if any transaction does not qualify."""
-    text = b"[" + b",".join(texts) + b"]"
-    try:
-        items = _PLAIN_DECODER.decode(text)
-    except DECODE_ERRORS:
-        return None
-    ids = _ids_of(items)
-    keyed = [(position, new) for position, new in enumerate(items) if new.key is not UNSET]
-    for position, new in keyed:
-        if not new.key or new.id:  # `_id_from_key` checks these cases
-            return None
-        ids[position] = id_of_reference(new.user_id, new.key)
-    plain = _encode_plain(text, items, ids, new_ids)
-    if plain is not None:
-        notes.keyed_ids.update(ids[position] for position, _ in keyed)
-    return plain
+def _encode_together(
+    text: bytes, items: Sequence[_Incoming], new_ids: _NewIds, keyed_ids: set[bytes]
+) -> list[bytes] | None:
+    """Encode the items of the JSON array `text`, and validate them as a follower does.
 
-
-def _ids_of(items: Sequence[_Plain]) -> list[bytes]:
-    """Return the id of each transaction, or no bytes if it has none."""
-    return [new.id.bytes if new.id else b"" for new in items]
-
-
-def _encode_plain(
-    text: bytes, items: Sequence[_Plain], ids: list[bytes], new_ids: _NewIds
-) -> _PlainSlice | None:
-    """Encode the items of the JSON array `text`. Return None if any needs full validation."""
-    if _may_have_nul(text) or not RESERVED_KINDS.isdisjoint([new.kind for new in items]):
-        return None
+    Return None if any item needs `_encode`, which also reports the errors.
+    """
     if not are_valid_names([new.user_id for new in items]):
         return None
-    missing = ids.count(b"")
-    if missing:
-        made = iter(new_ids(missing))
-        ids = [identifier or next(made) for identifier in ids]
-    transactions = encode_plain(
-        [
-            (identifier, new.user_id, new.kind, new.payload)
+    ids = []
+    keyed = []
+    for new in items:
+        if new.if_last is not UNSET or new.signatures:
+            return None
+        if new.key is UNSET:
+            ids.append(new.id.bytes if new.id else b"")
+        elif new.key and not new.id:
+            keyed.append(id_of_reference(new.user_id, new.key))
+            ids.append(keyed[-1])
+        else:
+            return None
+    made = iter(new_ids(missing) if (missing := ids.count(b"")) else ())
+    try:
+        transactions = [
+            ENCODER.encode((identifier or next(made), new.user_id, new.kind, new.payload))
             for identifier, new in zip(ids, items, strict=True)
         ]
-    )
-    if transactions is None:
+    except OverflowError, RecursionError:
+        return None
+    if not are_plain(transactions):
         return None
     if may_change(text) and have_floats(transactions) and not are_exact(text):
         return None
-    return _PlainSlice(transactions, count_quotes(_ENCODER.encode(items)))
+    keyed_ids.update(keyed)
+    return transactions
 
 
 def _slices(texts: list[msgspec.Raw], body_bytes: int) -> Iterator[tuple[int, list[msgspec.Raw]]]:
@@ -413,10 +370,10 @@ def _slices(texts: list[msgspec.Raw], body_bytes: int) -> Iterator[tuple[int, li
         yield first, texts[first:]
 
 
-def _decode_slice(first: int, texts: Sequence[msgspec.Raw]) -> list[_Incoming]:
+def _decode_slice(first: int, texts: Sequence[msgspec.Raw], array: bytes) -> list[_Incoming]:
     """Decode a slice in one call. On failure, decode each item to find the invalid transaction."""
     try:
-        return _SLICE_DECODER.decode(b"[" + b",".join(texts) + b"]")
+        return _SLICE_DECODER.decode(array)
     except DECODE_ERRORS as error:
         for position, text in enumerate(texts, first):
             try:

@@ -3,6 +3,8 @@
 import asyncio
 import json
 from itertools import islice
+from random import Random
+from uuid import UUID
 
 import msgspec
 import pytest
@@ -15,6 +17,7 @@ from bitnexus.consensus.block import (
     decode_transaction,
     transaction_ids,
 )
+from bitnexus.node.api.decoding import transaction_decoder
 from bitnexus.node.api.decoding.transaction_decoder import (
     MAX_TEXT_BYTES,
     count_quotes,
@@ -207,6 +210,41 @@ def test_a_good_transaction_is_read():
     )
     payload = msgspec.msgpack.decode(transaction.payload)
     assert {"a": "\N{LATIN SMALL LETTER E WITH ACUTE}", "b": [1.5, None, True]} == payload
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_encoding_records_together_changes_no_outcome(monkeypatch, seed):
+    random = Random(seed)
+    odd_fields = {
+        "user_id": ["cluster", "", " ada", "u" * 65, "u" * 257, "\0"],
+        "kind": ["genesis", "", "k" * 17, "k" * 65],
+        "payload": [2**64, "\0", [[[[[1]]]]], {"b": 1.5, "a": None}, "x" * MAX_TRANSACTION_BYTES],
+        "id": [None],
+        "key": ["k", "", None],
+        "if_last": [None],
+        "signatures": [[], None],
+    }
+
+    def record():
+        fields = {"user_id": "ada", "kind": "k", "payload": 1}
+        fields[random.choice(["id", "key"])] = str(UUID(int=random.getrandbits(128)))
+        name = random.choice(list(odd_fields))
+        return fields | {name: random.choice(odd_fields[name])} if random.random() < 0.5 else fields
+
+    async def outcome(body):
+        try:
+            found = await read_submission(json.dumps(body).encode(), lambda n: [bytes(16)] * n)
+        except ProblemError as error:
+            return error.problem
+        return found.transactions, found.keyed_ids, len(found.deferred_errors)
+
+    async def outcomes():
+        return [await outcome(body) for body in bodies]
+
+    bodies = [random.choice([record(), {"transactions": [record(), record()]}]) for _ in range(200)]
+    together = asyncio.run(outcomes())
+    monkeypatch.setattr(transaction_decoder, "_encode_together", lambda *_: None)
+    assert asyncio.run(outcomes()) == together
 
 
 def test_an_id_is_made_where_none_is_sent():
