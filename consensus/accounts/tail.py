@@ -87,10 +87,11 @@ class Tail:
 
     def status_change(self, transfer_id: bytes) -> StatusChange | None:
         """See `Books.status_change`."""
-        found = (one.changes.status_changes.get(transfer_id) for one in reversed(self._blocks))
-        change = next(filter(None, found), None)
-        if change is not None or transfer_id in self._ids:  # a follow-up comes after its original
-            return change
+        for _, changes in reversed(self._blocks):
+            if change := changes.status_changes.get(transfer_id):
+                return change
+        if transfer_id in self._ids:  # a follow-up comes after its original
+            return None
         return self._applied.status_change(transfer_id)
 
     def locked_through(self) -> str | None:

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from bitnexus.consensus.accounts.operations import decode_operation
 from bitnexus.node.api.access.account_rights import Authorizer, allows_any_transfer
 from bitnexus.node.api.decoding.operation_decoder import read_operation
 from bitnexus.node.api.handlers.account_writes import payment_batching
@@ -51,7 +52,7 @@ def test_the_check_is_skipped_only_for_a_client_that_passes_it_with_any_transfer
     for right, users, days in product(Right, [None, Users(frozenset("c"), ())], [None, 1]):
         client = ApiClient("client", frozenset({right}), users, booking_days=days)
         try:
-            is_allowed = Authorizer(node, client).check(member)
+            is_allowed = Authorizer(node, client).check(member, decode_operation(member.raw))
         except ProblemError:
             is_allowed = False
         assert is_allowed == allows_any_transfer(node, client), client
