@@ -50,11 +50,14 @@ def runs_in(requests: Iterable[bytes], chain_format: int, check: Check) -> Itera
     ahead: deque[Run] = deque()
     for singles in slices:
         ahead += singles
-        runs = []
+        runs: list[Run] = []
         while ahead:
             run = ahead.popleft()
             if run.operations and (slot := run.operations[0].terms.options.group) is not None:
                 size = 1 if slot.position else slot.size
+                if len(ahead) < size - 1:  # the next slice must wait for the earlier runs
+                    yield from runs
+                    runs = []
                 while len(ahead) < size - 1 and (more := next(slices, None)):
                     ahead += more
                 run = _group([run, *islice(ahead, size - 1)], size)

@@ -1,12 +1,13 @@
 """A follower rejects every block whose decisions differ from its own, and every invalid request."""
 
 from decimal import Decimal
+from types import SimpleNamespace
 from uuid import UUID
 
 import msgspec
 import pytest
 
-from bitnexus.consensus.accounts.blocks import BlockChanges, unique_ids
+from bitnexus.consensus.accounts.blocks import BlockChanges, DecisionCheck, unique_ids
 from bitnexus.consensus.accounts.operations import (
     Expire,
     check_operation,
@@ -196,3 +197,12 @@ def test_a_follow_up_in_the_block_of_its_original_reads_no_earlier_status(books)
     decisions = books.decide(hold, follow_up_operation("capture", hold[3:19]))
     books.follow(decisions)
     assert [None, None] == [decode_decision(raw).reason for raw in decisions]
+
+
+def test_a_malformed_decision_fails_every_attempt_to_check_it(books):
+    first, second = books.decide(pay("bank", "ada", "1"), pay("bank", "ada", "2"))
+    block = SimpleNamespace(transactions=(first, second[:-1]), timestamp_us=0)
+    check = DecisionCheck(block, books, chain_format=3)
+    for _ in range(2):
+        with pytest.raises(InvalidBlockError, match="transaction 1: decision: "):
+            check.run()

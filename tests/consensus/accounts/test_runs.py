@@ -61,3 +61,16 @@ def test_a_large_request_is_not_validated_ahead_of_its_turn():
         return check_operation(raw)
 
     assert [2, 2, 3, 4] == [len(checked) for _ in runs.runs_in(requests, 3, check)]
+
+
+def test_groups_that_cross_slices_are_not_validated_far_ahead():
+    requests = [raw for _ in range(8) for raw in link([pay() for _ in range(70)])]
+    checked = []
+
+    def check(raw):
+        checked.append(raw)
+        return check_operation(raw)
+
+    for run in runs.runs_in(requests, 3, check):
+        assert run.error is None
+        assert sum(map(len, checked[run.end :])) <= runs.AHEAD_BYTES
