@@ -17,7 +17,8 @@ _SHORT_DIGITS: Final = 15
 """A normal 64-bit float preserves any number with at most this many significant digits."""
 _KINDS_OF_BYTES: Final = bytes.maketrans(b"123456789.E", b"0000000000e")
 _LONG_NUMBER: Final = b"0" * (_SHORT_DIGITS + 1)
-_TINY_NUMBER: Final = b"e-000"
+_TINY_NUMBER: Final = re.compile(rb'e-000++(?![-"a-z])')
+"""An exponent of at least three digits. Many UUIDs have such text, but continue differently."""
 _FLOAT_MARK: Final = b"\xcb"
 """The msgpack type byte of a 64-bit float."""
 _AFTER_ID: Final = 3 + TRANSACTION_ID_BYTES
@@ -48,7 +49,7 @@ def may_change(text: bytes) -> bool:
     This pre-check is much faster than decoding, and is false for almost all input.
     """
     kinds = text.translate(_KINDS_OF_BYTES)
-    return _LONG_NUMBER in kinds or _TINY_NUMBER in kinds
+    return _LONG_NUMBER in kinds or _TINY_NUMBER.search(kinds) is not None
 
 
 def have_floats(transactions: Sequence[bytes]) -> bool:

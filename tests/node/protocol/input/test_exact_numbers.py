@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from bitnexus.consensus.block import decode_transaction
 from bitnexus.node.api.decoding.transaction_decoder import read_submission
 from bitnexus.node.api.messages.problems import ProblemError
-from bitnexus.node.protocol.input.exact_numbers import are_exact, is_exact
+from bitnexus.node.protocol.input.exact_numbers import are_exact, is_exact, may_change
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
 
 FLOATS = st.floats(allow_nan=False, allow_infinity=False)
@@ -114,6 +114,16 @@ def test_numbers_as_people_write_them(number, expected):
 )
 def test_number_that_a_float_cannot_hold_is_refused(number):
     assert not is_exact(number)
+
+
+@pytest.mark.parametrize("text", ["%b", "[%b]", "[%b,1]", '{"a":%b}', "[%b ]", "[%b\n]"])
+@pytest.mark.parametrize("number", [b"1e-400", b"1.5E-0400"])
+def test_a_tiny_number_is_found_before_any_delimiter(text, number):
+    assert not are_exact(text.encode() % number)
+
+
+def test_a_uuid_is_not_taken_for_a_tiny_number():
+    assert not may_change(b'{"id":"0189a51e-123e-745a-811e-123456789012"}')
 
 
 def test_digits_in_strings_are_not_numbers():
