@@ -15,6 +15,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from bitnexus.consensus.block import Tip
 from bitnexus.consensus.merkle import leaf_hash, node_hash
 from bitnexus.storage.chain.contract import StoredHeader
@@ -39,8 +41,7 @@ class ProvenParts:
     """Block hashes found by following links, by block index."""
 
 
-@dataclass(frozen=True, slots=True)
-class TrustedHead:
+class TrustedHead(msgspec.Struct, frozen=True):
     """The newest block, against which all earlier blocks are verified."""
 
     tip: Tip

@@ -4,7 +4,7 @@ The classes implement only the calls of LMDB's binding that the chain store make
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from itertools import chain, islice
 from typing import Any, cast
@@ -45,8 +45,9 @@ class _Transaction:
         value = rows[key] if key in rows else self._stored.get(key, None, db)
         return default if value is None else value
 
-    def put(self, key: bytes, value: bytes, db: _Database = None, **_hints: bool) -> None:
+    def put(self, key: bytes, value: bytes, db: _Database = None, **_hints: bool) -> bool:
         self._overlay.rows[db][key] = value
+        return True
 
     def delete(self, key: bytes, db: _Database) -> bool:
         self._overlay.rows[db][key] = None
@@ -80,8 +81,3 @@ class _Cursor(AbstractContextManager["_Cursor"]):
 
     def value(self) -> bytes:
         return self._value
-
-    def putmulti(self, rows: Iterable[tuple[bytes, bytes]], **_hints: bool) -> tuple[int, int]:
-        added = dict(rows)
-        self._rows.update(added)
-        return len(added), len(added)
