@@ -95,22 +95,26 @@ class CurrencyCheck:
         )
 
     def _advice(self, own_cells: dict[int, set[str]], booked: str, certain: set[str]) -> str:
-        """Offer to ignore `certain` foreign currencies only if the running balance adds them."""
+        """Offer to ignore `certain` foreign currencies only if the running balance adds them.
+
+        Such rows must not be omitted, because the opening balance could then absorb them.
+        """
         columns, options = self._columns, self._layout.options
         has_own_rows = any(own_cells.values()) or any(
             not cells[at].strip() for cells in self._layout.sample.rows for at in own_cells
         )
+        is_one_account = has_own_rows and bool(self._layout.inference.confirmed)
         text = ""
-        if has_own_rows:
+        if has_own_rows and not is_one_account:
             where = " ".join(
                 f"--where {shlex.quote(f'{columns.selector(at)}={cell}')}"
                 for at, cells in own_cells.items()
                 for cell in sorted({"", booked, *cells})
             )
             text = f" Pass `{where}` to omit them."
-        elif len(certain) == 1:
+        elif len(certain) == 1 and not has_own_rows:
             text = f" For such an account, pass `--currency ={min(certain)}`."
-        if not certain or (has_own_rows and self._layout.inference.confirmed):
+        if not certain or is_one_account:
             ignored = shlex.quote(",".join(map(columns.selector, own_cells)))
             text += f" If they are converted to {booked}, pass `--ignore-columns {ignored}`."
         if options.is_import and columns.is_statement and not options.closing_balance:

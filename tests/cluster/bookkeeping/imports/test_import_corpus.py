@@ -12,6 +12,7 @@ from tests.cluster.bookkeeping.imports.corpus.outcomes import RECORDED, digest, 
 from tests.cluster.bookkeeping.imports.corpus.runner import RIGHT
 
 SAMPLE = [(family, seed) for family, size in SIZES.items() for seed in range(size // 20)]
+SAMPLE += [("notes", 129)]  # omitting its first rows would leave a single row
 CASES = [
     pytest.param(family, seed, marks=[] if (family, seed) in SAMPLE else [pytest.mark.thorough])
     for family, size in SIZES.items()
