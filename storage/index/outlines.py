@@ -11,7 +11,6 @@ from typing import Any, Final, get_args
 import msgspec
 
 from bitnexus.consensus.accounts.operations import (
-    FORCE_MARK,
     FollowUp,
     Open,
     RecordTerms,
@@ -80,9 +79,8 @@ class DecisionOutlines[State](msgspec.Struct, gc=False):
 
     first: int
     """The position of the first decision."""
-    operations: list[OperationOutline]
-    has_force_mark: bool
-    """False if no operation can be forced. One search is four times as fast as one for each."""
+    requests: bytes
+    """The operations as one msgpack array. A search in it is much faster than decoding it."""
     declined: list[int]
     """The positions of the declined decisions."""
     states: list[State]
@@ -90,6 +88,10 @@ class DecisionOutlines[State](msgspec.Struct, gc=False):
     """The position of each state's decision."""
     others: list[tuple[int, _Other]]
     """The other results, each after the position of its decision."""
+
+    def decode_operations(self) -> list[OperationOutline]:
+        """Decode `requests`."""
+        return _OPERATIONS.decode(self.requests)
 
 
 _OUTLINES: Final = msgspec.msgpack.Decoder(list[Outline])
@@ -126,8 +128,7 @@ def _outlines[State: AccountName](
     is_other = map(_OTHER_TYPES.__contains__, map(type, parts))
     return DecisionOutlines(
         first=first,
-        operations=_OPERATIONS.decode(requests),
-        has_force_mark=FORCE_MARK in requests,
+        requests=requests,
         declined=[at for at, found in enumerate(stored, first) if found.verdict not in EFFECTIVE],
         states=list(compress(parts, is_state)),
         state_positions=list(compress(positions, is_state)),

@@ -33,7 +33,9 @@ def test_each_field_of_an_outline_equals_the_field_of_the_decision(monkeypatch, 
     monkeypatch.setattr(outlines, "_SLICE_DECISIONS", len(body))
     (found,) = outlines.decision_outlines([b"a plain record", *body], 1, outlines.AccountOutline)
     states = list(zip(found.state_positions, found.states, strict=True))
-    for position, (raw, operation) in enumerate(zip(body, found.operations, strict=True), 1):
+    for position, (raw, operation) in enumerate(
+        zip(body, found.decode_operations(), strict=True), 1
+    ):
         decision = decode_decision(raw)
         terms = decision.operation.terms
         assert astuple(decision.operation)[:4] == astuple(operation)[:4]
