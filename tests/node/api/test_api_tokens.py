@@ -176,6 +176,17 @@ async def test_revocation_and_expiry_end_only_the_streams_of_that_token(cluster,
         await response.aclose()
 
 
+async def test_expired_token_is_rejected_before_the_next_periodic_check(cluster, monkeypatch):
+    await cluster.issue("hourly", expires=datetime.now(UTC) + timedelta(hours=1))
+    tokens = cluster.servers[0].service.api.tokens
+    monkeypatch.setattr(tokens, "check_expiries", lambda: False)
+    async with cluster.client(0, "hourly") as ledger:
+        await ledger.history_page("ada")
+        monkeypatch.setattr(tokens, "now_s", lambda: time.time() + 3601)
+        with pytest.raises(AccessError):
+            await ledger.history_page("ada")
+
+
 async def test_access_file_blocks_a_token_at_its_node(cluster):
     await cluster.issue("blocked", at=2)
     block_tokens(cluster.configs[2].access_file, {digest_of(cluster.secrets["blocked"].encode())})
