@@ -12,6 +12,7 @@ import argparse
 import ast
 import builtins
 import operator
+import os
 import resource
 import shutil
 import signal
@@ -19,7 +20,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import BrokenExecutor, ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from hashlib import blake2b
@@ -104,14 +105,14 @@ def measure(
     checkout: Path, sample: Sequence[Mutant], seeds: range, workers: int | None
 ) -> Iterator[tuple[Mutant, str, str]]:
     """Yield each mutant with its outcome (`found`, `survived` or `unreached`) and a detail."""
-    with TemporaryDirectory() as copy, ProcessPoolExecutor(workers, max_tasks_per_child=1) as pool:
+    with TemporaryDirectory() as copy, ThreadPoolExecutor(workers or os.cpu_count()) as pool:
         package = Path(copy) / "bitnexus"
         # Without the C library of 0.13.0, every rule runs in Python and can be mutated.
         ignored = shutil.ignore_patterns("*.so", "__pycache__")
         shutil.copytree(checkout / "tools/src/bitnexus", package, ignore=ignored)
-        reaching = pool.submit(_find_reaching_runs, package, sample, seeds).result()
+        reaching = _in_process(_find_reaching_runs, package, sample, seeds)
         jobs = [
-            pool.submit(_run_mutant, package, mutant, runs) if runs else None
+            pool.submit(_try_mutant, package, mutant, runs) if runs else None
             for mutant, runs in zip(sample, reaching, strict=True)
         ]
         for mutant, job in zip(sample, jobs, strict=True):
@@ -195,6 +196,19 @@ def _probe(reached: set[int], number: int, change: str, value: Any, other: Any =
     if differs:
         reached.add(number)
     return value
+
+
+def _in_process[T](function: Callable[..., T], *arguments: object) -> T:
+    with ProcessPoolExecutor(1, max_tasks_per_child=1) as pool:
+        return pool.submit(function, *arguments).result()
+
+
+def _try_mutant(package: Path, mutant: Mutant, runs: Sequence[Run]) -> tuple[str, str]:
+    """Run a mutant in its own process, because a mutant can crash the interpreter."""
+    try:
+        return _in_process(_run_mutant, package, mutant, runs)
+    except BrokenExecutor:
+        return "found", "the process died"
 
 
 def _find_reaching_runs(package: Path, sample: Sequence[Mutant], seeds: range) -> list[list[Run]]:

@@ -1,5 +1,6 @@
 """The mutation job skips only the runs that a mutant cannot change, and reports each outcome."""
 
+import os
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -46,11 +47,20 @@ def test_a_probe_changes_nothing_and_reports_each_mutant_that_changes_the_result
     assert len(MUTANTS) == len(found)
 
 
-def test_the_simulator_finds_a_broken_election_and_never_reaches_a_proof():
+def test_the_simulator_finds_a_broken_election_and_never_reaches_a_metric():
     mutants = mutation.shuffled(mutation.ROOT, 0)
     sample = [
         next(mutant for mutant in mutants if mutant.name.startswith(name))
-        for name in ("raft._become_leader: `self.role = ", "merkle.verify_consistency")
+        for name in ("raft._become_leader: `self.role = ", "alarms.metric_label")
     ]
     outcomes = mutation.measure(mutation.ROOT, sample, range(1), 1)
     assert ["found", "unreached"] == [outcome for _, outcome, _ in outcomes]
+
+
+def exits(*_arguments):
+    os._exit(1)
+
+
+def test_a_mutant_that_ends_its_process_is_found(monkeypatch):
+    monkeypatch.setattr(mutation, "_run_mutant", exits)
+    assert ("found", "the process died") == mutation._try_mutant(mutation.ROOT, MUTANTS[0], [])
