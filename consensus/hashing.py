@@ -10,12 +10,18 @@ HASH_BYTES: Final = 32
 # an inner node can never be passed off as a leaf.
 LEAF_PREFIX: Final = b"\x00"
 NODE_PREFIX: Final = b"\x01"
+_LEAF_STATE: Final = sha256(LEAF_PREFIX)
+"""Copying this state is faster than creating a new state."""
 
 
 def leaf_hashes(leaves: Sequence[bytes]) -> list[bytes]:
     """Return the hash of each leaf."""
-    sha, prefix = sha256, LEAF_PREFIX
-    return [sha(prefix + leaf).digest() for leaf in leaves]
+    hashes = []
+    for leaf in leaves:
+        state = _LEAF_STATE.copy()
+        state.update(leaf)
+        hashes.append(state.digest())
+    return hashes
 
 
 def parents_of(level: Sequence[bytes]) -> list[bytes]:
