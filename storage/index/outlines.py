@@ -16,7 +16,13 @@ from bitnexus.consensus.accounts.operations import (
     RecordTerms,
     TransferTerms,
 )
-from bitnexus.consensus.accounts.results import Amounts, DeclineFacts, PeriodLock, StatusChange
+from bitnexus.consensus.accounts.results import (
+    AccountName,
+    Amounts,
+    DeclineFacts,
+    PeriodLock,
+    StatusChange,
+)
 from bitnexus.consensus.decisions import EFFECTIVE, SALT_BYTES, decode_all_stored
 from bitnexus.consensus.payload import as_array
 
@@ -51,12 +57,6 @@ class OperationOutline(Outline, array_like=True, gc=False):
 
     payload: msgspec.Raw
     terms: TermsOutline
-
-
-class AccountName(msgspec.Struct, array_like=True, gc=False, tag=1):
-    """The first field of an `AccountState`."""
-
-    name: str
 
 
 class AccountOutline(AccountName, array_like=True, gc=False, tag=1):
