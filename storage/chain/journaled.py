@@ -129,8 +129,7 @@ class JournaledEnvironment(Environment):
                 if is_small and journal.append(self._file, rows):
                     return result
             except (lmdb.Error, OSError) as error:
-                self._failure = StorageFailedError(self.path, error)
-                raise self._failure from error
+                raise self._fail_write(error) from error
             self._write(lambda _txn: None, None, may_use_reserve=True)
             return result
 

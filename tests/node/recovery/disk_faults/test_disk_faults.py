@@ -12,7 +12,7 @@ from bitnexus.node.system.files import recovery_marker
 from bitnexus.storage.chain import last_write, store
 from bitnexus.storage.chain.write_marker import WriteMarker
 from bitnexus.storage.lmdb.journal import Journal
-from bitnexus.storage.lmdb.pages import PageFile
+from bitnexus.storage.lmdb.pages import PageFile, Tree
 from tests.node.recovery.disk_faults.chain_trials import ChainTrial, RunningChainTrial, SavedChain
 from tests.node.recovery.disk_faults.faults import (
     DATA_FILE,
@@ -42,6 +42,9 @@ pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning
 ROOT_OFFSET = 128
 """The place of the main database's root in a meta page."""
 LOCK_ID_OFFSET = 48
+MUTEX_KIND_OFFSETS = (24, 80)
+ROW_COUNT_OFFSET = 12
+"""The place in a page's header from which LMDB computes its number of rows."""
 
 
 @pytest.fixture
@@ -239,6 +242,30 @@ def test_a_flip_in_the_id_of_a_lock_file_loses_no_write(base, seed):
     findings = search(trial, flips_of(trial.file, [LOCK_ID_OFFSET], range(7)))
     assert findings.violations == []
     assert outcomes_of(findings) == {"unchanged"}, "a restart is enough"
+
+
+def test_a_flip_in_the_kind_of_a_mutex_is_repaired(base):
+    for trial in running_trials(base, 0):
+        if trial.file.path.name == LOCK_FILE:
+            faults = flips_of(trial.file, MUTEX_KIND_OFFSETS, range(8))
+            assert search(trial, faults).violations == []
+
+
+def test_a_save_that_fails_like_a_broken_disk_on_a_damaged_page_is_repaired(base):
+    """The flips change the number of rows of terms. The next save deletes the last row."""
+    trial = RunningChainTrial(SavedChain(base, 0), DATA_FILE, is_large=True)
+    pages = PageFile(trial.saved.config.chain_dir)
+    terms = Tree.decode(pages.find(pages.newest_meta().root, (b"terms",))).root
+    faults = flips_of(trial.file, [terms * PAGE_BYTES + ROW_COUNT_OFFSET], range(8))
+    assert search(trial, faults).violations == []
+
+
+def test_a_flip_in_another_key_of_an_open_index_hides_no_hold(base):
+    trial = IndexTrial(SavedBooks(base, 0), DATA_FILE, is_large=True)
+    offsets = [at for at in trial.file.structure if trial.file.content.startswith(b"cluster", at)]
+    findings = search(trial, flips_of(trial.file, offsets, [7]))
+    assert findings.violations == []
+    assert outcomes_of(findings) == {"rebuilt"}
 
 
 def test_a_flip_in_the_last_page_of_an_open_store_is_repaired(base):
