@@ -1,1 +1,1 @@
-"""The checks of client histories, and the models and audits of the chain's rules."""
+"""The linearizability checker for client histories."""

@@ -16,7 +16,6 @@ from bitnexus.consensus.accounts.operations import decode_operation
 from bitnexus.consensus.block import (
     TRANSACTION_ID_BYTES,
     Block,
-    Header,
     assemble_block,
     decode_block,
     transaction_id,
@@ -24,7 +23,21 @@ from bitnexus.consensus.block import (
 from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.messages import Append, BlocksReply, Forward, decode_message, encode_message
 
-WAYS = (*sorted({*Header.__struct_fields__} - {"nonce"}), "signature", "body", "frame")
+WAYS = (
+    "history_root",
+    "transactions_root",
+    "previous_hash",
+    "cluster_id",
+    "transaction_count",
+    "timestamp_us",
+    "term",
+    "sealer",
+    "signature",
+    "body",
+    "index",
+    "version",
+    "frame",
+)
 WAYS_FETCHED = tuple(way for way in WAYS if way != "term")
 """A fetched block that its sealer signed with a higher term would still be valid."""
 

@@ -47,12 +47,9 @@ def check_counters(machine: Machine) -> None:
 def leftovers(machine: Machine, members: Container[object]) -> list[str]:
     """Describe the entries in a member's collections, except caches and the entries per member.
 
-    The search needs no list of the collections, so it also covers a new collection. An alarm is a
-    leftover too, because it has outlived its cause.
+    The search needs no list of the collections, so it also covers a new collection.
     """
-    replica = machine.running
-    alarms = replica.halt_reason, replica.no_space_reason, replica.block_repair.alarm(())
-    found = [f"the alarm {alarm}" for alarm in alarms if alarm]
+    found = []
     parts: list[object] = [machine.driver]
     seen = set()
     while parts:

@@ -21,7 +21,7 @@ from tests.house_rules import ROOT
 from tests.support.subprocesses import run_captured
 
 THOROUGH = pytest.mark.thorough
-LONG_NODE_S = 60.0
+LONG_NODE_S = 100.0
 """Scenarios with more virtual seconds, summed over all nodes, run only with --thorough."""
 
 PAUSED_LEADER = Scenario(seed=46854655, nodes=3, seconds=9.0, workload="mixed")
