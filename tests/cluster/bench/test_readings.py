@@ -218,4 +218,5 @@ def test_a_figure_is_the_median_of_its_rounds() -> None:
     for trial in trials:
         recorder.add(LEDGER, Workload.SINGLE_64, trial)
 
-    assert [20.0, 8.0] == [one.value for one in merge(recorder.figures)]
+    values = [figure.value for figure in merge(recorder.figures)]
+    assert [20.0, 8.0] == values

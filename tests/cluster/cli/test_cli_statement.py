@@ -50,7 +50,8 @@ def test_a_statement_holds_numbers_and_text(url, tmp_path):
         row["details"] for row in rows[:3]
     ]
     again = run("statement", "ada", "--node", url, "--output", file)
-    assert (21, f"{file} already exists and was not changed") == (again.code, again.error)
+    assert 21 == again.code
+    assert f"{file} already exists and was not changed" == again.error
 
 
 @pytest.mark.parametrize("sign", ["=", "+", "-", "@", "\t", "\r", "\uff1d", "\uff0b"])
