@@ -148,10 +148,9 @@ async def test_write_from_before_the_first_contact_is_not_recorded(tmp_path):
         await cluster.start("node2")
         async with http_client(cluster.servers["node2"].url) as http:
             query = {"wait": "accepted", "timeout_ms": WAIT_S * 1000}
-            write = asyncio.create_task(http.post(SUBMIT, json=RECORD, params=query))
-            await until(lambda: list(cluster.nodes["node2"]._services.calls._open))
-            await cluster.start("node1")
-            await asyncio.gather(write, return_exceptions=True)
+            assert 202 == (await http.post(SUBMIT, json=RECORD, params=query)).status_code
+        await cluster.start("node1")
+        await until(lambda: cluster.servers["node2"].closed_reason)
         # The embedding program holds the member's key, so it needs no token.
         await cluster.nodes["node2"].record_transaction(
             user_id="ada", kind="later", payload=1, timeout_s=WAIT_S
