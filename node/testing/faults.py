@@ -14,6 +14,7 @@ received anything else equals a lost response. An arrival after an identical req
 import asyncio
 import sys
 import threading
+from contextlib import nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass
 from math import inf
@@ -160,7 +161,8 @@ class Injector:
 
     async def finish(self, job: Job) -> None:
         """End a job. After the last concurrent job, the requests in flight can arrive."""
-        async with job.calls:
+        # The signal that stops a run can interrupt a call before it releases the lock.
+        async with nullcontext() if self.stop_reason else job.calls:
             self.scheduler.remove(job)
             del job.function  # its arguments can hold a lock, and the loop's timers keep the job
         if not self.scheduler.jobs:

@@ -336,6 +336,22 @@ def test_an_endless_loop_with_a_bare_except_is_reported(job, monkeypatch):
     assert trace is sys.gettrace()
 
 
+def test_a_job_ends_if_the_signal_leaves_its_call_locked():
+    ended = []
+
+    async def test(ledger, run):
+        async def job():
+            await run._injector.scheduler.jobs[0].calls.acquire()
+            signal.raise_signal(signal.SIGALRM)
+
+        with suppress(injection.RunStopped):
+            await asyncio.wait_for(run.job(job), 5)
+        ended.append(True)
+
+    assert "The run did not end" in str(failure_of(test))
+    assert ended
+
+
 @pytest.mark.parametrize("method", ["job", "concurrently"])
 @pytest.mark.parametrize("passes", [True, False])
 def test_a_job_that_is_not_awaited_is_reported(method, passes):
