@@ -75,6 +75,7 @@ async def open_stores(
     await index_repaired(indexer, chain, repairs.take_early, config, bootstrap, is_stopped)
     call_soon = asyncio.get_running_loop().call_soon_threadsafe
     chain.on_damage = lambda damage: call_soon(repairs.report, damage)
+    chain.body_sum = indexer.body_sum
     index = IndexStore.open(
         config.index_dir,
         cluster_id=chain.cluster_id,

@@ -14,12 +14,15 @@ from bitnexus.node.index.date_messages import Advance
 from bitnexus.node.index.date_process import DateServer
 from bitnexus.node.index.process_handle import Indexer, IndexerFailedError
 from bitnexus.storage.chain import rows
+from bitnexus.storage.chain.cache import BlockCache
 from bitnexus.storage.chain.rows import NUMBER, count_of, header_record, sum_of
 from bitnexus.storage.dates.records import RecordStore
+from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.store import IndexStore
 from tests.node.index.stage import chain
 from tests.storage.chain_folder import author
+from tests.support.in_process_cluster import running_cluster
 
 __all__ = ["author", "chain"]
 
@@ -171,3 +174,22 @@ async def test_enough_transactions_do_not_end_the_pause_after_damage(
     indexer.request(3)
     assert indexer._asked is None
     await indexer.close()
+
+
+@pytest.mark.asyncio
+async def test_a_node_hashes_an_evicted_block_only_if_its_body_has_changed(tmp_path):
+    async with running_cluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes.values()
+        receipt = await node.record_transaction(user_id="ada", kind="note", payload=1)
+        block, chain = await node.block(receipt.index), node._parts.stores.chain
+        chain._cache = BlockCache(0)
+        with patch.object(rows, "check_content", side_effect=AssertionError):
+            assert [block] == chain.blocks(block.index, max_blocks=1, max_bytes=0)
+
+        parts = rows.StoredParts(block.index, header_record(block), block.body[:-1] + b"\x02")
+        with (
+            patch.object(chain, "_read_parts", return_value=parts),
+            patch.object(chain, "on_damage"),
+            pytest.raises(DamagedBlockError, match="transactions_root"),
+        ):
+            chain.blocks(block.index, max_blocks=1, max_bytes=0)
