@@ -62,8 +62,10 @@ def traffic(
         gap_us = random.choice(DENSE_GAPS_US) + conditions.round_trip_us // 4
         gap_us += int(REQUEST_BYTES * MICROS_PER_SECOND / conditions.bytes_per_s)
     timers = Timers(world.queue)
+    # The members take turns, because a burst would fill a small queue whenever a resend is due.
     for send, machine in product(sends if world.scenario.varies_requests else (), targets):
-        timers.every(gap_us, partial(send, machine))
+        start_us = gap_us * targets.index(machine) // len(targets)
+        timers.after(start_us, partial(timers.every, gap_us, partial(send, machine)))
     if is_dense:
         world.queue.run_until(world.queue.now_us + LEAD * gap_us)
         _send_to_each(world, members, 1)
