@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 from bitnexus.storage.chain import journaled
 from bitnexus.storage.chain.journaled import JournaledEnvironment, journal_in
-from bitnexus.storage.chain.last_write import _marker_at
+from bitnexus.storage.chain.last_write import marker_at
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.lmdb.journal import FIRST_PAIR, PAIRS
 from bitnexus.storage.lmdb.pages import PageFile
@@ -89,7 +89,7 @@ def map_journal(file):
     same as if that record had been complete and acknowledged.
     """
     pages = PageFile(file.path.parent)
-    place = _marker_at(pages, pages.newest_meta().root).journal
+    place = marker_at(pages, pages.newest_meta().root).journal
     if place is None:
         return 0
     journal = journal_in(pages, place)

@@ -342,3 +342,11 @@ def test_the_search_finds_a_file_without_a_checksum(base, monkeypatch):
     trials = file_trials(SavedChain(base, 0), SavedBooks(base / "books", 0))
     trial = next(trial for trial in trials if trial.name == recovery_marker.MARKER_FILE)
     assert sample(trial, 20).violations
+
+
+def test_a_rebuild_uses_the_marker_that_a_damaged_page_has_not_hidden(base):
+    """With a wrong number of rows, LMDB adds a marker to the page instead of replacing it."""
+    trial = RunningChainTrial(SavedChain(base, 3), DATA_FILE, is_large=True)
+    offsets = [page * PAGE_BYTES + ROW_COUNT_OFFSET + 1 for page in sorted(trial._marker_pages)]
+    faults = [fault for fault in flips_of(trial.file, offsets, range(3)) for _ in range(6)]
+    assert search(trial, faults).violations == []
