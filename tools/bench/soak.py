@@ -17,6 +17,7 @@ from dataclasses import replace
 from datetime import UTC, date, datetime
 from itertools import count, cycle
 from pathlib import Path
+from statistics import median
 from typing import Final
 
 import uvloop
@@ -43,7 +44,7 @@ from bitnexus.node.config import NODE_FILE
 from bitnexus.node.proofs.policy import Policy
 from bitnexus.node.recovery.copies import backup_process
 from tools.bench.careless import CarelessClient
-from tools.bench.soak_verdict import find_growth
+from tools.bench.soak_verdict import REFERENCE, find_growth
 
 JUDGED_MINUTES: Final = 60
 _PAYERS: Final = 32
@@ -132,12 +133,14 @@ class _Soak:
         """Run the load, and return its latencies and the highest value of each sampled figure."""
         started, used_s = time.monotonic(), cpu_s(with_children([os.getpid()]))
         row: dict[str, float] = {}
+        tasks_us = []
         async with asyncio.TaskGroup() as group:
             for payer in payers:
                 group.create_task(self._pace("pay", payer, started, cycles, payments.CYCLE))
             group.create_task(self._pace("report", reports, started, cycles, 1))
             group.create_task(self._pace("refuse", mistakes, started, cycles, 1))
             while time.monotonic() < started + cycles * _CYCLE_S - 1 or not row:
+                tasks_us.append(_reference_task_us())
                 backup_mib = await self._watch_backups(seconds=1)
                 sample = self._resources() | {"backup MiB": backup_mib} | await self._lags()
                 row = {name: max(value, row.get(name, 0)) for name, value in sample.items()}
@@ -145,6 +148,7 @@ class _Soak:
         for kind in ("pay", "report"):
             timings = Timings.of(self._latencies_s.pop(kind))
             row |= {f"{kind} p50": timings.p50_ms, f"{kind} p99": timings.p99_ms}
+        row[REFERENCE] = median(tasks_us)
         used_s = cpu_s(with_children([os.getpid()])) - used_s
         return row | {"CPU %": 100 * used_s / (time.monotonic() - started)}
 
@@ -222,6 +226,13 @@ async def _report(node: LedgerClient, policy: Policy) -> None:
     )
     if (sizes := {len(page.rows), len(proved.entries)}) != {_REPORTED_ENTRIES}:
         raise BenchError(f"a statement and its proof have {sizes} of {_REPORTED_ENTRIES} entries")
+
+
+def _reference_task_us() -> float:
+    """Time fixed work by its CPU time, which a busier cluster does not raise by preempting it."""
+    began_s = time.thread_time()
+    json.loads(json.dumps({str(number): [number] for number in range(2_000)}))
+    return 1e6 * (time.thread_time() - began_s)
 
 
 def _make_mistakes(client: CarelessClient) -> None:

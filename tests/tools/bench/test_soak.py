@@ -7,7 +7,7 @@ import pytest
 
 from bitnexus.node.runtime.copies.continuous_backup import _PROGRAM
 from tools.bench import soak
-from tools.bench.soak_verdict import find_growth
+from tools.bench.soak_verdict import REFERENCE, find_growth
 
 LEAKED_MIB = 100 * 128 * 60 / 2**20
 """A minute's leak at 100 bytes per call."""
@@ -39,8 +39,22 @@ def cache_mib(minute, generation=13):
     ],
 )
 def test_growth_is_distinguished_from_a_filling_cache_and_from_spikes(column, series, grows):
-    findings = find_growth([{column: series(minute)} for minute in range(60)])
+    findings = find_growth([{column: series(minute), REFERENCE: 1} for minute in range(60)])
     assert [one.partition(" did not")[0] for one in findings] == [column] * grows
+
+
+@pytest.mark.parametrize(
+    ("column", "value", "task", "grows"),
+    [
+        ("report p99", 400, 1.0, True),
+        ("report p99", 400, 1.5, False),
+        ("report p99", 200, 0.5, True),
+        ("node1 MiB", 300, 1.5, True),
+    ],
+)
+def test_only_a_latency_may_follow_the_speed_of_the_processor(column, value, task, grows):
+    rows = [{column: 200, REFERENCE: 1}] * 40 + [{column: value, REFERENCE: task}] * 20
+    assert grows == bool(find_growth(rows))
 
 
 @pytest.mark.asyncio
