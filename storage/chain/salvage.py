@@ -43,6 +43,7 @@ from bitnexus.storage.chain.rows import (
 )
 from bitnexus.storage.chain.sealers import is_signed
 from bitnexus.storage.chain.write_marker import (
+    WRITE_MARKER_KEY,
     WRITE_MARKER_ROWS,
     WriteMarker,
     decode_write_marker,
@@ -62,7 +63,7 @@ from bitnexus.storage.lmdb.environment import (
 )
 from bitnexus.storage.lmdb.free_space import check_free
 from bitnexus.storage.lmdb.journal import JournalRow
-from bitnexus.storage.lmdb.pages import LEAF, META_PAGE, Item, PageFile
+from bitnexus.storage.lmdb.pages import LEAF, META_PAGE, Item, Meta, PageFile
 from bitnexus.storage.lmdb.progress import reporting_progress
 from bitnexus.storage.paths import exists
 from bitnexus.storage.sorted_runs.runs import KEY_BYTES
@@ -358,7 +359,7 @@ class Salvage:
 
     def _add_journal(self, last: WriteMarker) -> WriteMarker:
         """Index the journal's rows, and return the state after the records that continue `last`."""
-        committed = [marker_at(self._pages, meta.root) for meta in self._pages.metas()]
+        committed = [_write_marker_of(self._pages, meta) for meta in self._pages.metas()]
         for marker in committed:  # if `last` was interrupted, its rows may be in the journal only
             if marker is not None and marker.journal is not None and marker.journal != last.journal:
                 with suppress(DamagedStoreError):
@@ -396,7 +397,7 @@ class Salvage:
         `strays` has the transaction ids of the meta pages that were written to a wrong place.
         """
         metas = self._pages.metas()
-        in_use = [marker_at(self._pages, meta.root) for meta in metas]
+        in_use = [_write_marker_of(self._pages, meta) for meta in metas]
         # Prefer the marker's transaction id, because a meta page has no checksum.
         written = [
             meta.transaction if marker is None else marker.transaction
@@ -510,3 +511,15 @@ def _put_rows(txn: Transaction, *, databases: Databases, parent: Tip, rows: Sequ
             txn.put(NODE.pack(node.level, node.position), node.hash, db=databases["history"])
         tip = tip_after_header(tip, stored)
     return tip
+
+
+def _write_marker_of(pages: PageFile, meta: Meta) -> WriteMarker | None:
+    """Return the marker of a meta page's write, from either copy.
+
+    If no copy has that write's id, use only the copy in "meta". The others can be stale without any
+    damage, because older releases do not replace them.
+    """
+    marker = marker_at(pages, meta.root)
+    if marker is not None and marker.transaction == meta.transaction:
+        return marker
+    return decode_write_marker(pages.find(meta.root, (META.encode(), WRITE_MARKER_KEY)) or b"")

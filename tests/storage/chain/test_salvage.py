@@ -24,7 +24,7 @@ from bitnexus.storage.chain.salvage import (
     finish_rebuild,
 )
 from bitnexus.storage.chain.store import ChainStore
-from bitnexus.storage.chain.write_marker import WRITE_MARKER_KEY
+from bitnexus.storage.chain.write_marker import WRITE_MARKER_KEY, put_write_marker
 from bitnexus.storage.errors import DamagedStoreError, NoSpaceError
 from bitnexus.storage.lmdb import progress
 from bitnexus.storage.lmdb.environment import Environment
@@ -409,3 +409,22 @@ def test_long_read_shows_progress_to_node_wait(path, blocks, monkeypatch, phase)
     os.utime(file, (0, 0))
     work()
     assert file.stat().st_mtime
+
+
+def test_a_stale_copy_of_the_marker_does_not_replace_a_lost_vote(path, blocks, monkeypatch):
+    """After a downgrade, 0.12.0 has saved one vote, and its only marker is damaged."""
+    monkeypatch.setattr(bitnexus.storage.chain.store, "put_write_marker", put_old_marker)
+    with closing(open_store(path)) as store:
+        store.save(hard_state=HardState(4, b"w" * 32, 150), truncate_from=None, blocks=[])
+    pages = PageFile(path)
+    row = pages.find(pages.newest_meta().root, (b"meta", WRITE_MARKER_KEY))
+    file = path / "data.mdb"
+    file.write_bytes(file.read_bytes().replace(row, bytes(len(row))))
+    with pytest.raises(DurableStateLostError):
+        Salvage(path, blocks[0])
+
+
+def put_old_marker(txn, databases, marker):
+    stale = txn.get(WRITE_MARKER_KEY)
+    put_write_marker(txn, databases, marker)
+    txn.put(WRITE_MARKER_KEY, stale)
