@@ -1,7 +1,7 @@
 """Decides whether the memory, descriptors and latency of a soak test have levelled off.
 
 The last third of a run is compared with the second third, in which all bounded caches are full.
-Latencies count in units of a reference task of the same third, because a processor's speed drifts.
+The limit of a latency rises as much as a reference task has slowed, because processors drift.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -39,13 +39,13 @@ def find_growth(rows: Sequence[Mapping[str, float]]) -> list[str]:
         return [summary(values[-2 * third : -third]), summary(values[-third:])]
 
     task_before, task_after = thirds(REFERENCE, median)
+    slowdown = max(1, task_after / task_before)
     for column in rows[0]:
         if limit := _LIMITS.get(column.split()[-1]):
             before, after = thirds(column, limit.summary)
-            if limit.is_latency:
-                before *= task_after / task_before
+            factor = limit.factor * (slowdown if limit.is_latency else 1)
             if not after:
                 findings.append(f"{column} did not get a sample in the last third of the run")
-            elif after > before * limit.factor + limit.margin + limit.margin_per_minute * third:
+            elif after > before * factor + limit.margin + limit.margin_per_minute * third:
                 findings.append(f"{column} did not level off: {before:.1f}, then {after:.1f}")
     return findings

@@ -48,7 +48,7 @@ def test_growth_is_distinguished_from_a_filling_cache_and_from_spikes(column, se
     [
         ("report p99", 400, 1.0, True),
         ("report p99", 400, 1.5, False),
-        ("report p99", 200, 0.5, True),
+        ("report p99", 200, 0.5, False),
         ("node1 MiB", 300, 1.5, True),
     ],
 )
