@@ -9,12 +9,14 @@ from typing import Final
 
 from bitnexus.cluster.simulation.faults import SimulatedFault
 from bitnexus.cluster.simulation.machine import Cluster, Machine
-from bitnexus.consensus.messages import MemberId, decode_message
+from bitnexus.consensus.messages import BlocksRequest, MemberId, RepairRequest, decode_message
 
 type Received = dict[tuple[MemberId, type], list[bytes]]
 
 REMEMBERED: Final = 8
 """The number of a process's first messages that are kept, for each peer and kind."""
+_DISPLACING: Final = BlocksRequest, RepairRequest
+"""An old request of these kinds can make a member drop the new request, even after the healing."""
 
 
 class OldMessages:
@@ -38,7 +40,7 @@ class OldMessages:
             return
         kind = type(decode_message(raw))
         new = self._new.setdefault(machine.member, {}).setdefault((source, kind), [])
-        if len(new) < REMEMBERED:
+        if len(new) < REMEMBERED and kind not in _DISPLACING:
             new.append(raw)
         if old := self._old.get(machine.member, {}).get((source, kind)):
             self._world.trace.count_fault(self._world.queue.now_us, SimulatedFault.OLD_MESSAGES)
