@@ -41,6 +41,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning
 
 ROOT_OFFSET = 128
 """The place of the main database's root in a meta page."""
+FREE_FLAGS_OFFSET = 44
 LOCK_ID_OFFSET = 48
 MUTEX_KIND_OFFSETS = (24, 80)
 ROW_COUNT_OFFSET = 12
@@ -350,3 +351,9 @@ def test_a_rebuild_uses_the_marker_that_a_damaged_page_has_not_hidden(base):
     offsets = [page * PAGE_BYTES + ROW_COUNT_OFFSET + 1 for page in sorted(trial._marker_pages)]
     faults = [fault for fault in flips_of(trial.file, offsets, range(3)) for _ in range(6)]
     assert search(trial, faults).violations == []
+
+
+def test_wrong_flags_of_the_free_list_do_not_crash_every_start_of_the_index(base):
+    trial = IndexTrial(SavedBooks(base, 0), is_large=True)
+    offsets = FREE_FLAGS_OFFSET, PAGE_BYTES + FREE_FLAGS_OFFSET
+    assert search(trial, flips_of(trial.file, offsets, [2])).violations == []
