@@ -9,6 +9,7 @@ from bitnexus.cluster.offline.backup import head_at, make_backup, open_to_read
 from bitnexus.cluster.offline.export import StoredSource, What, export
 from bitnexus.consensus.membership.members import genesis_block, load_genesis
 from bitnexus.consensus.ready import HardState
+from bitnexus.node.member.block_repair import BlockRepair
 from bitnexus.node.member.catchup import serve
 from bitnexus.node.member.effects import ServeRequest
 from bitnexus.storage.chain.salvage import Salvage
@@ -86,12 +87,19 @@ def test_members_are_served_the_blocks_before_a_forged_one(folder):
 
 
 @pytest.mark.asyncio
-async def test_forged_block_is_never_served_raises_the_alarm_and_is_repaired(tmp_path):
+async def test_forged_block_is_never_served_raises_the_alarm_and_is_repaired(tmp_path, monkeypatch):
     """Each read path meets another forged block, and the last two paths read the next block."""
     configs, indexes = written(tmp_path, 3, 12)
     bad = {"block": indexes[2], "proof": indexes[4], "events": indexes[8], "history": indexes[6]}
     before = rows_of(configs[0])
     forged = put_forged(configs[0].chain_dir, sorted(bad.values()))
+    alarms, finish = [], BlockRepair.written
+
+    def note_alarms(repair, index, **outcome):  # a repair can end the alarm before a read returns
+        alarms.extend(nodes[0].alarms)
+        finish(repair, index, **outcome)
+
+    monkeypatch.setattr(BlockRepair, "written", note_alarms)
     async with started_nodes(configs) as nodes:
         for number, (way, index) in enumerate(bad.items(), start=1):
             right = await nodes[1].block(index)
@@ -100,8 +108,8 @@ async def test_forged_block_is_never_served_raises_the_alarm_and_is_repaired(tmp
             with pytest.raises(DamagedBlockError) as caught:
                 await read()
             assert index == caught.value.index
-            assert any(f"cannot read block {index}." in alarm for alarm in nodes[0].alarms)
             await until(lambda count=number: nodes[0].metrics["blocks_repaired_total"] == count)
+            assert any(f"cannot read block {index}." in alarm for alarm in alarms)
             assert right == await nodes[0].block(index)
             await read()
             assert () == nodes[0].alarms
